@@ -1,16 +1,20 @@
-//! With `orderTopicConf`, message groups keep their queues while a broker group takes no sends.
+//! Message groups keep their queues while the name servers are down, and with `orderTopicConf` while a broker group takes no sends.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate::remoting::{Command, RequestCode};
+use rustix::process::Signal;
 
 use super::produce::start_another;
-use super::producer::{fifo, route, try_send};
+use super::producer::{fifo, message, route, send, try_send};
 use crate::gateway::Gateway;
 use crate::harness::grpc::pb::{Code, Permission};
 use crate::harness::grpc::{Client, Headers, code};
-use crate::harness::{Peer, TestCluster, request, texts, update_topic, wait};
+use crate::harness::{
+    Peer, TestCluster, broker_port, free_port, request, start_broker, start_namesrv, texts, update_topic,
+    wait,
+};
 
 const QUEUES: i32 = 2;
 const MESSAGE_GROUPS: usize = 24;
@@ -84,4 +88,41 @@ async fn only_the_message_groups_of_an_unavailable_broker_group_fail() {
         assert_kept(&client, Code::InternalServerError).await;
     }
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brokers() {
+    let folder = tempfile::tempdir().unwrap();
+    let (namesrv, address) = start_namesrv(folder.path());
+    let [(_first, informed, first), (_second, uninformed, second)] = ["broker-a", "broker-b"].map(|name| {
+        let (port, grpc_port) = (broker_port(), free_port());
+        let (name_setting, port_setting) =
+            (format!("brokerName={name}"), format!("grpcServerPort={grpc_port}"));
+        let settings = [&name_setting, &port_setting, "mappedFileSizeCommitLog=16777216"];
+        let process = start_broker(address, port, &folder.path().join(name), &settings);
+        let client = Headers::of(name).connect(&format!("127.0.0.1:{grpc_port}"));
+        (process, client, Peer::new(format!("127.0.0.1:{port}")))
+    });
+    for peer in [&first, &second] {
+        peer.ok(update_topic("T", QUEUES.cast_unsigned(), "+message.type=FIFO")).await;
+    }
+    second.ok(update_topic("Unordered", 1, "")).await;
+    wait("both groups", async || (writable(&informed).await.len() == 4).then_some(())).await;
+    assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
+    let placed = queues(&second).await;
+    assert!((1..MESSAGE_GROUPS).contains(&placed.len()));
+
+    namesrv.signal(Signal::STOP);
+    // The second round finds the route that the first one has cached.
+    for _ in 0..2 {
+        let codes = send_all(&uninformed).await;
+        assert!(codes.values().all(|code| *code == Code::InternalServerError), "{codes:?}");
+    }
+    send(&uninformed, message("Unordered", "any queue will do")).await;
+    assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
+
+    namesrv.signal(Signal::CONT);
+    wait("the route", async || (writable(&uninformed).await.len() == 4).then_some(())).await;
+    assert!(send_all(&uninformed).await.values().all(|code| *code == Code::Ok));
+    assert_eq!(queues(&second).await, placed);
 }

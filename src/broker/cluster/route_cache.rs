@@ -36,6 +36,8 @@ const CONFIG_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Route {
     /// Sorted by name.
     pub(crate) groups: Vec<GroupQueues>,
+    /// No name server has responded yet, so the route has only this broker's queues, and other groups may have more.
+    pub(crate) is_partial: bool,
     /// The attribute `message.type` or else an empty text, if this replica lacks the topic and another one has responded.
     remote_type: Option<String>,
     queried: Instant,
@@ -77,15 +79,18 @@ impl GroupQueues {
 }
 
 impl Route {
-    /// Returns the writable queue of a message group or a lite topic.
+    /// Returns the writable queue of a message group or a lite topic. A partial route cannot tell which one that is.
     pub(crate) fn queue_of(&self, name: &str) -> Option<(&GroupQueues, u32)> {
+        if self.is_partial {
+            return None;
+        }
         let count = self.groups.iter().map(|group| u64::from(group.writable())).sum();
         nth(self.groups.iter(), consistent_hash(java_hash(name).into(), count))
     }
 
     pub(crate) fn new(groups: Vec<GroupQueues>) -> Self {
         let (is_refreshing, turn) = Default::default();
-        Self { groups, remote_type: None, queried: Instant::now(), is_refreshing, turn }
+        Self { groups, is_partial: false, remote_type: None, queried: Instant::now(), is_refreshing, turn }
     }
 
     /// Returns the topic's attribute `message.type`: an empty text if it has none, and `None` if that is unknown.
@@ -144,6 +149,9 @@ impl RouteCache {
         let lookup = name_servers::of(&self.client, &config).route(topic).await;
         let (cached, own) =
             (lock(&self.routes).get(topic).cloned(), self.context.metadata.topics().get(topic));
+        let is_partial = !matches!(lookup, Lookup::Found(_) | Lookup::TopicNotExist)
+            && cached.as_ref().is_none_or(|cached| cached.is_partial)
+            && !name_servers::addresses(&config).is_empty();
         let groups = match (lookup, &cached, &own) {
             (Lookup::Found(route), ..) => groups_of(route),
             (Lookup::TopicNotExist, _, None) => {
@@ -162,11 +170,7 @@ impl RouteCache {
             (_, None, None) if name_servers::addresses(&config).is_empty() => {
                 return Err(Error::TopicNotExist(topic.clone()));
             }
-            (_, None, None) => {
-                return Err(Error::Unavailable(format!(
-                    "cannot find the route of topic {topic}: no name server is reachable; check namesrvAddr"
-                )));
-            }
+            (_, None, None) => return Err(unknown_route(topic)),
         };
         let remote_type = match own {
             Some(_) => None,
@@ -178,7 +182,7 @@ impl RouteCache {
             },
         };
         let turn = AtomicUsize::new(cached.map_or(0, |cached| cached.turn.load(Ordering::Relaxed)));
-        let route = Arc::new(Route { remote_type, turn, ..Route::new(groups) });
+        let route = Arc::new(Route { is_partial, remote_type, turn, ..Route::new(groups) });
         let mut routes = lock(&self.routes);
         if routes.len() >= ROUTES_MAX {
             routes.clear();
@@ -211,6 +215,12 @@ impl RouteCache {
         }
         None
     }
+}
+
+pub(crate) fn unknown_route(topic: &Topic) -> Error {
+    Error::Unavailable(format!(
+        "cannot find the route of topic {topic}: no name server is reachable; check namesrvAddr"
+    ))
 }
 
 fn groups_of(route: TopicRouteData) -> Vec<GroupQueues> {

@@ -24,7 +24,7 @@ pub(super) enum Selector<'a> {
     RoundRobin,
 }
 
-/// Returns `None` if the route has no writable queue.
+/// Returns `None` if the route has no writable queue, or is partial and the message needs one particular queue.
 pub(super) fn select<'a>(
     call: &Call,
     route: &'a Route,

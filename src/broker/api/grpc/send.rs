@@ -19,7 +19,7 @@ use super::session;
 use super::topic::{self, Freshness};
 use super::transaction::TransactionId;
 use crate::api::leader::produce::SendMessage;
-use crate::cluster::route_cache::Outage;
+use crate::cluster::route_cache::{Outage, unknown_route};
 use crate::context::blocking;
 use crate::deferred::timer;
 use crate::error::Error;
@@ -54,6 +54,9 @@ pub(super) async fn send_message(
         let Some((group, queue_id)) = queue_selector::select(call, &routed.route, selector) else {
             if is_cached {
                 continue;
+            }
+            if routed.route.is_partial {
+                return Err(unknown_route(&topic).into());
             }
             return Err(Status::new(
                 Code::Forbidden,
