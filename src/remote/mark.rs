@@ -38,7 +38,7 @@ impl Mark {
         self.require(self.exists(root).await?, root.location())
     }
 
-    /// Completes a write. If a volume was unmounted meanwhile, the objects are in its mount point, where a read finds them too.
+    /// Completes a write. If a volume was unmounted meanwhile, and its mount point has the folder too, the objects are there.
     pub async fn check_after_write(&self, root: &Bucket) -> Result<()> {
         if root.location().is_directory() { self.check(root).await } else { Ok(()) }
     }
@@ -60,7 +60,7 @@ impl Mark {
         }
         root.check_mounted().await?;
         // The log contains passwords.
-        root.folder(self.folder.split('/').next().unwrap_or_default())?.create_private().await?;
+        root.create_private(&self.folder).await?;
         let content = Bytes::from(format!("{}\n", self.folder));
         if !self.id.is_empty() {
             root.put(&Self::of_folder(&self.folder).key(), content.clone()).await?;

@@ -2,16 +2,25 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use quorate_base::env::{Disk, Owner, explain_access};
 
+const MISSING: &str = "the directory is missing; check that it is mounted";
+
 /// Replaces a file below `root` atomically and durably. Blocks on the disk.
+///
+/// It creates only the file's own folder, and never `root`. Nothing thus goes to the mount point of a volume that was unmounted
+/// after its mark was checked.
 pub(super) fn write(root: &Path, key: &str, bytes: &[u8]) -> Result<()> {
     let (disk, path) = (Disk::real(), root.join(key));
     let folder = path.parent().unwrap_or(root);
-    make_folder(root, folder)?;
+    if folder == root {
+        ensure!(root.try_exists()?, MISSING);
+    } else {
+        make_folder(folder)?;
+    }
     // Listings omit `OBJECT#NUMBER`. The number is random because several hosts can write one object.
     let temporary = root.join(format!("{key}#{}", RandomState::new().hash_one(key)));
     let replace = || -> io::Result<()> {
@@ -27,15 +36,28 @@ pub(super) fn write(root: &Path, key: &str, bytes: &[u8]) -> Result<()> {
     Ok(replace().inspect_err(|_| drop(disk.remove(&temporary)))?)
 }
 
-/// Creates a folder and its parents durably, but never `root`.
-fn make_folder(root: &Path, folder: &Path) -> Result<()> {
+/// Creates the missing folders of the relative path `names` durably. The first one is for its owner alone.
+pub(super) fn make_private_folders(mut path: PathBuf, names: &str) -> Result<()> {
+    let mut names = names.split('/');
+    path.extend(names.next());
+    let owner = Owner::nearest(&path)?;
+    Disk::real().make_private_folder(&path)?;
+    owner.give(&path)?;
+    for name in names {
+        path.push(name);
+        make_folder(&path)?;
+    }
+    Ok(())
+}
+
+/// Creates a folder durably, unless it exists. Its parent must exist.
+fn make_folder(folder: &Path) -> Result<()> {
     if folder.try_exists()? {
         return Ok(());
     }
-    ensure!(folder != root, "the directory is missing; check that it is mounted");
-    let parent = folder.parent().unwrap_or(root);
-    make_folder(root, parent)?;
+    let parent = folder.parent().unwrap_or(folder);
     match std::fs::create_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => bail!(MISSING),
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(explain_access(folder, error).into()),
         _ => Ok(Owner::nearest(parent)?.give(folder).and_then(|()| Disk::real().sync_folder(parent))?),
     }

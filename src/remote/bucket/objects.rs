@@ -13,7 +13,7 @@ use memmap2::MmapMut;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt};
-use quorate_base::env::{Disk, Owner, check_mounted, spawn_blocking};
+use quorate_base::env::{check_mounted, spawn_blocking};
 
 use super::access::Access;
 use super::client::Client;
@@ -102,15 +102,12 @@ impl Bucket {
         true
     }
 
-    /// In a directory, creates this folder for its owner alone, unless it exists. Its parent must exist.
-    pub(crate) async fn create_private(&self) -> Result<()> {
-        let Location::Directory(path) = self.location.clone() else { return Ok(()) };
-        let created = spawn_blocking(move || {
-            let owner = Owner::nearest(&path)?;
-            Disk::real().make_private_folder(&path).and_then(|()| owner.give(&path))
-        })
-        .await?;
-        created.with_context(|| format!("cannot create {self}"))
+    /// In a directory, creates the missing folders of `folder`. The first one is for its owner alone.
+    pub(crate) async fn create_private(&self, folder: &str) -> Result<()> {
+        let Location::Directory(root) = self.location.clone() else { return Ok(()) };
+        let names = Path::parse(folder)?;
+        let created = spawn_blocking(move || directory::make_private_folders(root, names.as_ref())).await?;
+        created.with_context(|| format!("cannot create {self}/{folder}"))
     }
 
     /// Returns `None` if the object or the bucket does not exist.
@@ -135,8 +132,9 @@ impl Bucket {
 
     pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
         let path = self.path(key)?;
-        if let Some(root) = self.root.clone() {
-            let written = spawn_blocking(move || directory::write(&root, path.as_ref(), &bytes)).await?;
+        if let Some(root) = &self.root {
+            let (root, name) = (root.join(self.prefix.as_ref()), Path::parse(key)?);
+            let written = spawn_blocking(move || directory::write(&root, name.as_ref(), &bytes)).await?;
             return written.map_err(|error| anyhow!("cannot write {self}/{key}: {error}"));
         }
         let written = self.store.put(&path, bytes.into()).await;

@@ -31,6 +31,7 @@ async fn an_upload_fails_if_its_directory_disappears_at_any_request() {
             assert!(fixture.tier.objects.faults.set(Box::new(unmount)).is_ok());
             assert!(fixture.upload().await.is_err(), "request {request}, mount point: {leaves_mount_point}");
             assert_eq!(directory.exists(), leaves_mount_point);
+            assert!(Disk::real().list(&directory).unwrap_or_default().is_empty(), "request {request}");
 
             Disk::real().remove_folder(&directory).unwrap();
             Disk::real().rename(&away, &directory).unwrap();
