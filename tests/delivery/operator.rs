@@ -267,7 +267,7 @@ impl World {
             return false;
         }
         self.cluster.tier_directory().exists()
-            || !matches!(self.cluster.mqadmin(&format!("listDeadLetters -g G{group} -m 10000")).await,
+            || !matches!(self.cluster.mqadmin(&list_dead_letters_command(group)).await,
                 Err(Failure::Unknown(error)) if error.contains("cannot read from the tier"))
     }
 
@@ -278,7 +278,7 @@ impl World {
             if count == Some(0) {
                 return Ok(Vec::new());
             }
-            match self.cluster.mqadmin(&format!("listDeadLetters -g G{group} -m 10000")).await {
+            match self.cluster.mqadmin(&list_dead_letters_command(group)).await {
                 Ok(listing) if listing["deadLetters"].as_array().map(Vec::len) == count => {
                     return listing["deadLetters"].as_array().unwrap().iter().map(dead_letter).collect();
                 }
@@ -377,6 +377,10 @@ impl World {
         Rule::Delivery
             .broken(format!("{name} did not receive {missing} of the {count} dead letters of G{group}"))
     }
+}
+
+fn list_dead_letters_command(group: usize) -> String {
+    format!("listDeadLetters -g G{group} -m 10000")
 }
 
 fn dead_letter(row: &Value) -> Checked<DeadLetter> {

@@ -169,7 +169,6 @@ impl View<'_> {
         let (topic, id, offset) = (Topic::new(record.topic), QueueId(record.queue_id), record.queue_offset);
         let is_popped =
             self.popped.get(&(topic.clone(), id)).is_some_and(|offsets| offsets.contains(&offset.0));
-        let trail = context.metadata.offsets().trail(group, &topic);
         if self.is_deleted(record) {
             return TOPIC_DELETED;
         } else if let Some(binding) = self.binding(&topic) {
@@ -188,6 +187,7 @@ impl View<'_> {
         } else if committed.is_none_or(|committed| committed <= offset) {
             return self.ahead(record, &topic);
         }
+        let trail = context.metadata.offsets().trail(group, &topic);
         match (trail.gap_at(id, offset.0), is_wanted(trail.filters_at(id, offset.0), record)) {
             (Some(Gap::BeforeStart), _) => (State::Skipped, "the group started after it"),
             (Some(Gap::Skipped), _) => SKIPPED,
