@@ -7,9 +7,11 @@ use std::time::Duration;
 use quorate_base::debug;
 use quorate_base::model::Topic;
 use quorate_protocol::remoting::body::TopicRouteData;
+use quorate_protocol::remoting::header::MIN_UPTIME_MS;
 use quorate_protocol::remoting::{Client, ResponseCode};
 
 use crate::error::Error;
+use crate::message::Request;
 use crate::request;
 use crate::servers::Servers;
 
@@ -36,7 +38,17 @@ impl<'a> NameServers<'a> {
     /// The first name server in the given order that has a route takes precedence. All brokers thus use the same route, and
     /// consumers get no conflicting assignments.
     pub async fn route(&self, topic: &Topic) -> Lookup {
-        let (mut responses, mut lookup) = (self.all(&request::route(topic)), Lookup::Unavailable);
+        self.first_route(&request::route(topic)).await
+    }
+
+    /// Like [`Self::route`], without the name servers that started less than `uptime` ago. Apache RocketMQ's ignore the condition.
+    pub async fn route_after(&self, topic: &Topic, uptime: Duration) -> Lookup {
+        self.first_route(&request::route(topic).with_field(MIN_UPTIME_MS, &uptime.as_millis().to_string()))
+            .await
+    }
+
+    async fn first_route(&self, request: &Request<TopicRouteData>) -> Lookup {
+        let (mut responses, mut lookup) = (self.all(request), Lookup::Unavailable);
         for peer in self.addresses() {
             let Some(response) = responses.next().await else { break };
             match response.and_then(|response| response.value()) {

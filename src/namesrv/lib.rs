@@ -26,7 +26,7 @@ use quorate_base::model::limits;
 use quorate_base::{debug, warn};
 use quorate_protocol::remoting::body::Claimant;
 use quorate_protocol::remoting::budget::InputBudget;
-use quorate_protocol::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
+use quorate_protocol::remoting::header::{MIN_UPTIME_MS, REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
 use quorate_protocol::remoting::request_metrics::RequestMetrics;
 use quorate_protocol::remoting::{Answer, Command, Connection, RequestCode, ResponseCode, Service, json};
 pub use serve::{Running, StartError, start};
@@ -129,7 +129,7 @@ impl Namesrv {
             Code::AddWritePermOfBroker => broker::add_write_perm(&mut self.routes_mut(), request),
 
             Code::GetRouteinfoByTopic => {
-                if self.is_waiting_for_brokers() {
+                if self.is_waiting_for_brokers() || self.is_too_new_for(request) {
                     return Err(Refusal::NotReady);
                 }
                 topic::route(&self.routes(), &self.kv, &config, request)
@@ -228,6 +228,12 @@ impl Namesrv {
         let config = self.settings.current();
         let wait = Duration::from_secs(config.wait_seconds_for_service);
         config.need_wait_for_service && self.clock.elapsed(self.started) < wait
+    }
+
+    /// Returns whether a route request asks for a longer uptime, in which the brokers can register.
+    fn is_too_new_for(&self, request: &Command) -> bool {
+        let uptime_ms = request.ext_fields.get(MIN_UPTIME_MS).and_then(|text| text.parse().ok());
+        uptime_ms.is_some_and(|ms| self.clock.elapsed(self.started) < Duration::from_millis(ms))
     }
 
     /// Takes out silent brokers and closes their connections.

@@ -1,10 +1,14 @@
-//! Message groups keep their queues while the name servers are down, and with `orderTopicConf` while a broker group takes no sends.
+//! Message groups keep their queues while the name servers are down or restart, and with `orderTopicConf` while a broker group takes no sends.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::remoting::{Command, RequestCode};
 use rustix::process::Signal;
+use tokio::time::{Instant, sleep};
 
 use super::produce::start_another;
 use super::producer::{fifo, message, route, send, try_send};
@@ -12,12 +16,30 @@ use crate::gateway::Gateway;
 use crate::harness::grpc::pb::{Code, Permission};
 use crate::harness::grpc::{Client, Headers, code};
 use crate::harness::{
-    Peer, TestCluster, broker_port, free_port, request, start_broker, start_namesrv, texts, update_topic,
-    wait,
+    ChildProcess, Peer, TestCluster, broker_port, free_port, request, start_broker, start_namesrv,
+    start_namesrv_at, texts, update_topic, wait,
 };
 
 const QUEUES: i32 = 2;
 const MESSAGE_GROUPS: usize = 24;
+/// For how long brokers do not use the routes of a name server that has restarted.
+const REGISTRATION_TIME: Duration = Duration::from_secs(3);
+
+/// Starts a broker process with the FIFO topic `T`.
+async fn start_group(name: &str, folder: &Path, name_servers: &[SocketAddr]) -> (ChildProcess, Client, Peer) {
+    let (port, grpc_port) = (broker_port(), free_port());
+    let addresses: Vec<_> = name_servers.iter().map(SocketAddr::to_string).collect();
+    let settings = [
+        &format!("brokerName={name}"),
+        &format!("grpcServerPort={grpc_port}"),
+        &format!("namesrvAddr={}", addresses.join(";")),
+        "mappedFileSizeCommitLog=16777216",
+    ];
+    let process = start_broker(name_servers[0], port, &folder.join(name), &settings);
+    let peer = Peer::new(format!("127.0.0.1:{port}"));
+    peer.ok(update_topic("T", QUEUES.cast_unsigned(), "+message.type=FIFO")).await;
+    (process, Headers::of(name).connect(&format!("127.0.0.1:{grpc_port}")), peer)
+}
 
 /// Sends one message for each message group, with the group's name as its body. Returns the codes by name.
 async fn send_all(client: &Client) -> BTreeMap<String, Code> {
@@ -94,18 +116,8 @@ async fn only_the_message_groups_of_an_unavailable_broker_group_fail() {
 async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brokers() {
     let folder = tempfile::tempdir().unwrap();
     let (namesrv, address) = start_namesrv(folder.path());
-    let [(_first, informed, first), (_second, uninformed, second)] = ["broker-a", "broker-b"].map(|name| {
-        let (port, grpc_port) = (broker_port(), free_port());
-        let (name_setting, port_setting) =
-            (format!("brokerName={name}"), format!("grpcServerPort={grpc_port}"));
-        let settings = [&name_setting, &port_setting, "mappedFileSizeCommitLog=16777216"];
-        let process = start_broker(address, port, &folder.path().join(name), &settings);
-        let client = Headers::of(name).connect(&format!("127.0.0.1:{grpc_port}"));
-        (process, client, Peer::new(format!("127.0.0.1:{port}")))
-    });
-    for peer in [&first, &second] {
-        peer.ok(update_topic("T", QUEUES.cast_unsigned(), "+message.type=FIFO")).await;
-    }
+    let (_first, informed, _) = start_group("broker-a", folder.path(), &[address]).await;
+    let (_second, uninformed, second) = start_group("broker-b", folder.path(), &[address]).await;
     second.ok(update_topic("Unordered", 1, "")).await;
     wait("both groups", async || (writable(&informed).await.len() == 4).then_some(())).await;
     assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
@@ -125,4 +137,50 @@ async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brok
     wait("the route", async || (writable(&uninformed).await.len() == 4).then_some(())).await;
     assert!(send_all(&uninformed).await.values().all(|code| *code == Code::Ok));
     assert_eq!(queues(&second).await, placed);
+}
+
+#[tokio::test]
+async fn a_restarted_name_server_moves_no_message_group_before_the_brokers_can_register() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut namesrv, address) = start_namesrv(folder.path());
+    let (late, _, first) = start_group("broker-a", folder.path(), &[address]).await;
+    let (_second, client, second) = start_group("broker-b", folder.path(), &[address]).await;
+    for peer in [&first, &second] {
+        peer.ok(update_topic("Uncached", 1, "+message.type=FIFO")).await;
+    }
+    wait("both groups", async || (writable(&client).await.len() == 4).then_some(())).await;
+
+    late.signal(Signal::STOP);
+    namesrv.kill();
+    let restarted = Instant::now();
+    let _namesrv = start_namesrv_at(address, folder.path(), "", &[]);
+    let cached = async {
+        wait("a route without broker-a", async || (writable(&client).await.len() == 2).then_some(())).await;
+        restarted.elapsed()
+    };
+    let uncached = async {
+        let send = async || code(&try_send(&client, vec![fifo("Uncached", "body", "a")]).await.status);
+        wait("a send", async || (send().await == Code::Ok).then_some(())).await;
+        restarted.elapsed()
+    };
+    let (cached, uncached) = tokio::join!(cached, uncached);
+    assert!(cached >= REGISTRATION_TIME && uncached >= REGISTRATION_TIME, "{cached:?}, {uncached:?}");
+}
+
+#[tokio::test]
+async fn a_broker_that_starts_with_a_name_server_takes_its_routes_from_an_older_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut addresses = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], broker_port())));
+    // The first one takes precedence, and broker-a never registers there.
+    addresses.sort_by_key(SocketAddr::to_string);
+    let _older = start_namesrv_at(addresses[1], folder.path(), "", &[]);
+    let _first = start_group("broker-a", folder.path(), &addresses[1..]).await;
+    sleep(REGISTRATION_TIME).await;
+
+    let started = Instant::now();
+    let _newer = start_namesrv_at(addresses[0], &folder.path().join("newer"), "", &[]);
+    let (_second, client, _) = start_group("broker-b", folder.path(), &addresses).await;
+    let has_only_itself = async || writable(&client).await.iter().all(|(name, _)| name == "broker-b");
+    wait("the route of the new name server", async || has_only_itself().await.then_some(())).await;
+    assert!(started.elapsed() >= REGISTRATION_TIME, "{:?}", started.elapsed());
 }

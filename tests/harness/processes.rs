@@ -396,7 +396,7 @@ pub(crate) fn start_namesrv(folder: &Path) -> (ChildProcess, SocketAddr) {
     start_namesrv_at((Ipv4Addr::LOCALHOST, broker_port()).into(), folder, "", &[])
 }
 
-fn start_namesrv_at(
+pub(crate) fn start_namesrv_at(
     address: SocketAddr,
     folder: &Path,
     java_opt: &str,

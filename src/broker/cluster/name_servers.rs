@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::model::Topic;
 use quorate_base::warn;
-use quorate_client::NameServers;
+use quorate_client::{Lookup, NameServers};
 use quorate_config::BrokerConfig;
 use quorate_protocol::remoting::Client;
+use tokio::time::Instant;
 
 use crate::context::Context;
 
@@ -15,6 +17,22 @@ use crate::context::Context;
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(10);
 /// Clients wait 3 s for an assignment, and the broker may have to query the other replicas too.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A running broker registers within this time at a name server that has restarted.
+pub(crate) const REGISTRATION_TIME: Duration = Duration::from_secs(3);
+
+/// Looks up a route that places messages. A name server that has just restarted counts as unavailable, because it can still lack groups.
+pub(crate) async fn route(client: &Client, context: &Context, topic: &Topic) -> Lookup {
+    let servers = of(client, &context.config());
+    let lookup = servers.route_after(topic, REGISTRATION_TIME).await;
+    let registered_for = context.first_registration.get().map_or(Duration::ZERO, Instant::elapsed);
+    match lookup {
+        // In a cluster that is starting, all name servers are new. Only a restart since the registration excludes one then.
+        Lookup::Unavailable if registered_for < REGISTRATION_TIME => {
+            servers.route_after(topic, registered_for).await
+        }
+        lookup => lookup,
+    }
+}
 
 /// Returns the name servers for a lookup.
 pub(crate) fn of<'a>(client: &'a Client, config: &BrokerConfig) -> NameServers<'a> {

@@ -146,7 +146,7 @@ impl RouteCache {
     /// Queries the name servers. Without their route, falls back to the cached one and then to this broker's own queues.
     pub(crate) async fn refresh(&self, topic: &Topic) -> Result<Arc<Route>, Error> {
         let config = self.context.config();
-        let lookup = name_servers::of(&self.client, &config).route(topic).await;
+        let lookup = name_servers::route(&self.client, &self.context, topic).await;
         let (cached, own) =
             (lock(&self.routes).get(topic).cloned(), self.context.metadata.topics().get(topic));
         let is_partial = !matches!(lookup, Lookup::Found(_) | Lookup::TopicNotExist)
@@ -219,7 +219,7 @@ impl RouteCache {
 
 pub(crate) fn unknown_route(topic: &Topic) -> Error {
     Error::Unavailable(format!(
-        "cannot find the route of topic {topic}: no name server is reachable; check namesrvAddr"
+        "cannot find the route of topic {topic}: no name server is reachable and ready; check namesrvAddr"
     ))
 }
 

@@ -1,7 +1,7 @@
 //! Handles to the configuration, the metadata, the log and the clock.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use quorate_auth::AccessControl;
@@ -64,6 +64,8 @@ pub(crate) struct Context {
     pub(crate) tier: Option<Tier>,
     pub(crate) ownership: Ownership,
     pub(crate) migrating: MigrationState,
+    /// When a name server first accepted this broker's registration.
+    pub(crate) first_registration: OnceLock<tokio::time::Instant>,
 }
 
 impl Context {
@@ -101,6 +103,7 @@ impl Context {
             tier: None,
             ownership: Ownership::default(),
             migrating: MigrationState::default(),
+            first_registration: OnceLock::new(),
             config: RwLock::new(Arc::new(config)),
         }
     }

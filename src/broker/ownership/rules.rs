@@ -7,9 +7,8 @@ use quorate_base::model::lineage::{Claim, Exclusion, Lineage, Purpose};
 use tokio::time::Instant;
 
 use super::survey::{Rival, Survey};
+use crate::cluster::name_servers::REGISTRATION_TIME;
 
-/// A running broker registers within this time at a name server that has restarted.
-const REGISTRATION_TIME: Duration = Duration::from_secs(3);
 /// A restored group that waits does not take the name during a restart of its owner.
 const VACANCY: Duration = Duration::from_secs(10);
 

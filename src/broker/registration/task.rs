@@ -174,6 +174,7 @@ pub(crate) async fn run(
             {
                 let accepted = accepted.map(|Accepted { connection, master: known, ordered, baseline }| {
                     server.baseline = baseline;
+                    context.first_registration.get_or_init(Instant::now);
                     // A name server that knows no master does not invalidate another one's response.
                     master.send_if_modified(|master| {
                         known.is_some_and(|known| master.replace(known.clone()) != Some(known))

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The ext field in which clients name their zone, in route lookups and in pulls.
 pub const ZONE_NAME: &str = "__ZONE_NAME";
 
+/// The ext field in which a broker asks for a route only if the name server has run for so many milliseconds.
+pub const MIN_UPTIME_MS: &str = "minUptimeMs";
+
 /// PUT_KV_CONFIG (100).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
