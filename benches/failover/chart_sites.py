@@ -30,6 +30,7 @@ class ChartSite(Cluster[tuple[str, int]]):
         cleanup.enter_context(site.network())
         key, value = TRANSACTION_CHECKS.split("=")
         self.cluster.set_values(SMALL_NODES, {"groups": [{"name": "broker-a", "gatewayPort": LEADER_PORT - 2}], "gateway": self.gateway,
+                                              "auth": {"enabled": False},
                                               "broker": {**ON_SERVER_NODES, "config": {key: value}}, "nameServer": ON_SERVER_NODES})
         self.cluster.run(f"""kubectl label node {' '.join(SERVER_NODES)} servers=true
             helm install quorate conf/deploy/helm -f values.yaml --wait --wait-for-jobs""")

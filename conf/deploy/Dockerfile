@@ -12,6 +12,8 @@ FROM debian:bookworm-slim AS runtime
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl jq && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/quorate /usr/local/bin/quorate
 COPY --from=build /src/LICENSE /src/THIRD-PARTY-LICENSES.txt /usr/share/doc/quorate/
+# A published port arrives on the container's own address, also if the broker advertises 127.0.0.1.
+ENV QUORATE_BIND_ADDRESS=0.0.0.0
 RUN for name in mqadmin mqbroker mqnamesrv mqproxy; do ln -s quorate "/usr/local/bin/$name"; done
 
 # The user, paths and commands of apache/rocketmq. Its volumes belong to another user than those of the default image below.

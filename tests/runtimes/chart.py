@@ -154,7 +154,7 @@ def invalid_values(cluster: Setup) -> None:
     }.items():
         cluster.helm(f"template quorate {CHART} -f values.yaml {options}", error)
     # `helm upgrade --reuse-values` omits the values that the installed chart did not have.
-    added = "gateway.perNode gateway.priorityClassName broker.envFrom broker.extraVolumes broker.extraVolumeMounts broker.serviceAccount"
+    added = "gateway.perNode gateway.priorityClassName broker.envFrom broker.extraVolumes broker.extraVolumeMounts broker.serviceAccount networkPolicy"
     absent = ",".join(f"{value}=null" for value in added.split())
     assert "kind: Deployment" in cluster.helm(f"template quorate {CHART} --set image.repository=quorate,{absent}")
     # The plain defaults, the manual's values for a trial, and a release without a gateway.
@@ -199,7 +199,7 @@ def rejected_upgrades(cluster: Setup) -> None:
     for options, error in {
         ONE_GROUP: "mqadmin drainGroup -g broker-b",
         "--set broker.storage.size=200Gi": "--cascade=orphan",
-        "--set auth.secretName=": "auth cannot go from enforcing to disabled",
+        "--set auth.secretName=,auth.enabled=false": "auth cannot go from enforcing to disabled",
     }.items():
         cluster.upgrade(options, error)
         assert error in str(cluster.presync(options)), options

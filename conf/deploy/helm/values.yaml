@@ -34,11 +34,21 @@ zones:
   nodeLabel: topology.kubernetes.io/zone
 
 auth:
-  # Enables authentication and authorization. Names a Secret with the keys admin-password, inner-password, cluster-secret and, for
-  # the gateway, gateway-password.
+  # Authentication and authorization. Default: on, unless an upgrade finds a release that runs without them.
+  enabled:
+  # Names a Secret with the keys admin-password, inner-password, cluster-secret and, for the gateway, gateway-password.
+  # Default: the chart generates RELEASE-auth. Set it under a tool that uses `helm template`, such as Argo CD.
   secretName: ""
   # Log denials instead of enforcing them.
   auditOnly: false
+
+networkPolicy:
+  # Admits only the release's own pods to the Raft port and the HA port.
+  enabled: true
+  # Who may reach the client ports and the console, as in the `from` of a NetworkPolicy. Default: everyone.
+  clients: []
+  # Who else may reach every port, such as a standby in another release.
+  peers: []
 
 tls:
   # Names a Secret with the keys tls.crt, tls.key and ca.crt. The servers reload it when it changes.
@@ -109,6 +119,7 @@ gateway:
   tolerations: []
 
 console:
+  # It is read-only without authentication.
   enabled: false
   # Host names under which browsers reach the console, besides its Service and localhost.
   hosts: []

@@ -5,7 +5,7 @@ size={{ .size }} className={{ .className }}
 {{- end }}
 
 {{- define "quorate.authStage" -}}
-{{ if not .Values.auth.secretName }}disabled{{ else if .Values.auth.auditOnly }}audit-only{{ else }}enforcing{{ end }}
+{{ if not (include "quorate.authSecret" .) }}disabled{{ else if .Values.auth.auditOnly }}audit-only{{ else }}enforcing{{ end }}
 {{- end }}
 
 {{- define "quorate.tlsStage" -}}
@@ -31,8 +31,8 @@ size={{ .size }} className={{ .className }}
 {{- if and $values.tls.secretName (eq $values.tls.mode "enforcing") (not $values.tls.internal) }}
   {{- fail "with tls.internal=false, servers with tls.mode=enforcing reject each other; set tls.mode=permissive" }}
 {{- end }}
-{{- if and $values.auth.auditOnly (not $values.auth.secretName) }}
-  {{- fail "auth.auditOnly=true needs auth.secretName" }}
+{{- if and (or $values.auth.auditOnly $values.auth.secretName) (not (include "quorate.authSecret" .)) }}
+  {{- fail "auth.enabled=false contradicts auth.auditOnly and auth.secretName; remove those" }}
 {{- end }}
 {{- if or (gt (len .Release.Name) 42) (not (regexMatch "^[a-z][a-z0-9-]*$" .Release.Name)) }}
   {{- fail (printf "the release name %q also names a Service; use up to 42 letters, digits and hyphens, and start with a letter" .Release.Name) }}
@@ -63,7 +63,7 @@ size={{ .size }} className={{ .className }}
 
 {{- $owners := dict
   "brokerClusterName" "clusterName" "brokerName" "groups" "dLegerGroup" "groups" "dLegerPeers" "replicas" "namesrvAddr" "nameServer.replicas"
-  "authenticationEnabled" "auth.secretName" "authorizationEnabled" "auth.secretName" "initAuthenticationUser" "auth.secretName"
+  "authenticationEnabled" "auth.enabled" "authorizationEnabled" "auth.enabled" "initAuthenticationUser" "auth.secretName"
   "innerClientAuthenticationCredentials" "auth.secretName" "clusterSecret" "auth.secretName" "authAuditOnly" "auth.auditOnly"
   "tls.server.mode" "tls.mode" "tls.enable" "tls.internal" "tls.server.certPath" "tls.secretName" "tls.server.keyPath" "tls.secretName" }}
 {{- $fixed := list "brokerIP1" "dLegerSelfId" "enableDLegerCommitLog" "listenPort" "grpcServerPort" "httpPort" "metricsExporterType"

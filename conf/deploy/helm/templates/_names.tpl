@@ -13,6 +13,17 @@
 {{ list .Release.Revision .Chart.Version .Values | toJson | sha256sum | trunc 8 }}
 {{- end }}
 
+{{/* The name of the Secret with the passwords, or nothing without authentication. */}}
+{{- define "quorate.authSecret" -}}
+{{- $auth := .Values.auth }}
+{{- $isEnabled := $auth.enabled }}
+{{- if not (kindIs "bool" $isEnabled) }}
+  {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-namesrv" .Release.Name) }}
+  {{- $isEnabled = or $auth.secretName $auth.auditOnly (ne (dig "metadata" "annotations" "quorate/auth" "" $running) "disabled") }}
+{{- end }}
+{{- if $isEnabled }}{{ $auth.secretName | default (printf "%s-auth" .Release.Name) }}{{ end }}
+{{- end }}
+
 {{- define "quorate.gatewayHost" -}}
 {{ .Release.Name }}.{{ .Release.Namespace }}.svc
 {{- end }}

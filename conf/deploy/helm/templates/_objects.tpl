@@ -101,7 +101,7 @@ spec:
         - {name: POD_INDEX, value: "0"}
         - {name: BROKER_SETTINGS, value: {{ fromYamlArray $broker | toJson | toJson }}}
         - {name: NAMESRV_SETTINGS, value: {{ fromYamlArray $namesrv | toJson | toJson }}}
-        - {name: TARGET, value: {{ include "quorate.target" .root | include "quorate.literal" }}}
+        - {name: TARGET, value: {{ include "quorate.target" .upgrade | include "quorate.literal" }}}
         {{- end }}
         {{- with .revision }}
         - {name: JOB_REVISION, value: {{ quote . }}}
@@ -111,7 +111,7 @@ spec:
         - {name: data, mountPath: /var/lib/quorate}
         {{- end }}
         {{- include "quorate.mounts" . | nindent 8 }}
-        {{- if and $values.auth.secretName (has "gateway-password" .secrets) }}
+        {{- if and (include "quorate.authSecret" .root) (has "gateway-password" .secrets) }}
         - {name: secret, mountPath: /run/secret, readOnly: true}
         {{- end }}
 {{- end }}

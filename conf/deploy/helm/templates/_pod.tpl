@@ -1,6 +1,6 @@
 {{/*
 Parts of a pod. Each template takes a server: a dict of `root`, `name`, `component`, `values` (its section of the values),
-`secrets` (the keys that it needs from auth.secretName), and for a broker `group` and `hasZone`. `extras` is the section with the
+`secrets` (the keys that it needs from the Secret with the passwords), and for a broker `group` and `hasZone`. `extras` is the section with the
 user's envFrom and volumes, and `isClient` omits the TLS key.
 */}}
 
@@ -45,7 +45,7 @@ securityContext:
 {{- define "quorate.env" -}}
 {{- $values := .root.Values -}}
 - {name: NAMESRV_ADDR, value: {{ include "quorate.nameServers" .root | quote }}}
-{{- if and $values.auth.secretName .secrets }}
+{{- if and (include "quorate.authSecret" .root) .secrets }}
 - {name: QUORATE_CREDENTIALS_FILE, value: /run/quorate/credentials.yml}
 {{- end }}
 {{- if $values.tls.secretName }}
@@ -71,10 +71,14 @@ securityContext:
 {{/* The arguments that brokers and name servers share. */}}
 {{- define "quorate.serverArgs" -}}
 {{- include "quorate.tlsArgs" . }}
-{{- if .root.Values.auth.secretName }}
+{{- if (include "quorate.authSecret" .root) }}
 - --configFile=/run/quorate/secrets.conf
 - authenticationEnabled=true
 - authAuditOnly={{ .root.Values.auth.auditOnly }}
+{{- end }}
+{{- if and (ne (include "quorate.authStage" .root) "enforcing") (not (hasKey .values.config "trustedAddresses")) }}
+{{- /* The Jobs have no fixed addresses, so only authentication can tell them from other pods. */}}
+- trustedAddresses=0.0.0.0/0,::/0
 {{- end }}
 {{- range $key, $value := .values.config }}
 - {{ printf "%s=%s" $key (include "quorate.text" $value) | include "quorate.literal" }}
@@ -103,7 +107,7 @@ securityContext:
 - dLegerGroup={{ .group }}
 - dLegerSelfId=n$(POD_INDEX)
 - dLegerPeers={{ join ";" $peers }}
-{{- if $values.auth.secretName }}
+{{- if (include "quorate.authSecret" .root) }}
 - authorizationEnabled=true
 {{- end }}
 {{ include "quorate.serverArgs" . }}
@@ -138,7 +142,7 @@ readinessProbe:
 {{/* Everything in a pod's spec but its containers and its placement. */}}
 {{- define "quorate.pod" -}}
 {{- $values := .root.Values }}
-{{- $hasSecrets := and $values.auth.secretName .secrets -}}
+{{- $hasSecrets := and (include "quorate.authSecret" .root) .secrets -}}
 automountServiceAccountToken: {{ has .component (list "preflight" "rollout") }}
 enableServiceLinks: false
 securityContext:
@@ -190,7 +194,7 @@ volumes:
   {{- if $hasSecrets }}
   - name: secret
     secret:
-      secretName: {{ quote $values.auth.secretName }}
+      secretName: {{ include "quorate.authSecret" .root | quote }}
       items:
         {{- range .secrets }}
         - {key: {{ . }}, path: {{ . }}}

@@ -32,6 +32,9 @@ spec:
           command: [quorate, console]
           args:
             - --listen=0.0.0.0:6875
+            {{- if ne (include "quorate.authStage" .) "enforcing" }}
+            - --read-only
+            {{- end }}
             {{- range concat (list $name (printf "%s.%s.svc" $name .Release.Namespace)) .Values.console.hosts }}
             - --allow-host={{ . }}
             {{- end }}

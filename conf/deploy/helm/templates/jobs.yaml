@@ -28,6 +28,12 @@ spec:
 {{- $_ := set $hook "secrets" (list "admin-password" "inner-password" "cluster-secret") }}
 {{- $_ = set $hook "isClient" false }}
 {{- $_ = set $hook "extras" $.Values.broker }}
+{{- $_ = set $hook "upgrade" $ }}
+{{- /* It runs before the chart generates the Secret. */}}
+{{- if not (or $.Values.auth.secretName (lookup "v1" "Secret" $.Release.Namespace (printf "%s-auth" $.Release.Name))) }}
+{{- $values := set (deepCopy $.Values) "auth" (dict "enabled" false) }}
+{{- $_ = set $hook "root" (dict "Values" $values "Release" $.Release "Chart" $.Chart "Files" $.Files) }}
+{{- end }}
 {{- end }}
 ---
 apiVersion: batch/v1
