@@ -265,6 +265,8 @@ NAME_SERVER: dict[str, Sample] = {
     "AddWritePermOfBroker": Sample(OTHER_BROKER, grows=EVERY_TOPIC),
     "UnregisterBroker": Sample(OTHER_BROKER),
     "AnnounceClaim": Sample(body={"brokerName": OWN}, rejected="only a Raft leader sends it"),
+    "AssignName": Sample(body={"brokerName": "absent"}),
+    "ForgetName": Sample({"brokerName": "absent"}),
     "DeleteTopicInNamesrv": Sample({"topic": "absent"}),
     "UpdateNamesrvConfig": Sample(body=b"orderMessageEnable=false"),
     **dict.fromkeys(["GetClaims", "GetBrokerClusterInfo", "GetBrokerMemberGroup", "GetRouteinfoByTopic", "GetAllTopicListFromNameserver",

@@ -132,13 +132,23 @@ impl AuditLog {
 
     /// Records a connection to a replication port whose peer did not authenticate. `port` takes the place of the request.
     pub fn deny_peer(&self, port: &'static str, source: SocketAddr, reason: &str) {
+        self.log_denial(if self.0.is_audit_only { "would_deny" } else { "denied" }, port, source, reason);
+    }
+
+    /// Records a rejection by protected mode, which applies in audit-only mode too.
+    pub fn reject(&self, request: &'static str, source: SocketAddr, reason: &str) {
+        self.0.stages[Stage::Authorization as usize].count.fetch_add(1, Ordering::Relaxed);
+        self.log_denial("denied", request, source, reason);
+    }
+
+    fn log_denial(&self, event: &'static str, request: &'static str, source: SocketAddr, reason: &str) {
         let throttle = &self.0.stages[Stage::Authentication as usize].throttle;
-        let admitted = lock(throttle).admit((port, source.ip(), reason), self.0.clock.instant());
+        let admitted = lock(throttle).admit((request, source.ip(), reason), self.0.clock.instant());
         if let Some(suppressed) = admitted {
             self.write(&Event {
                 time: self.time(),
-                event: if self.0.is_audit_only { "would_deny" } else { "denied" },
-                request: port,
+                event,
+                request,
                 user: None,
                 source,
                 detail: reason,

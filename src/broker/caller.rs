@@ -1,10 +1,14 @@
 //! The origin of a request, independent of its protocol.
 
-use std::net::SocketAddr;
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quorate_base::model::Term;
 use quorate_base::model::shares::Holder;
+use quorate_protocol::net::protected_mode_error;
+
+use crate::error::Error;
 
 /// The client on whose behalf an operation runs.
 #[derive(Debug, Clone, Copy)]
@@ -23,4 +27,15 @@ pub(crate) struct Caller {
     pub(crate) awaits_response: bool,
     /// For a send: how much longer the client or the forwarding replica waits, if that is known.
     pub(crate) time_left: Option<Duration>,
+    /// For a request that is not open: the address because of which protected mode does not trust it.
+    pub(crate) stranger: Option<IpAddr>,
+}
+
+impl Caller {
+    /// Fails if protected mode forbids `what`.
+    pub(crate) fn check_trusted(&self, what: impl Display) -> Result<(), Error> {
+        self.stranger.map_or(Ok(()), |stranger| {
+            Err(Error::NoPermission(protected_mode_error("broker", what, stranger)))
+        })
+    }
 }

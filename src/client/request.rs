@@ -67,6 +67,8 @@ requests! {
     get_claims = GetClaims => json(ClaimsByName);
     /// A broker accepts it too, and returns no claims.
     announce_claim = AnnounceClaim json(Claimant) => json(NameClaims);
+    assign_name = AssignName json(Claimant);
+    forget_name = ForgetName header(BrokerNameRequestHeader);
 }
 
 // A broker's settings, state and statistics

@@ -93,7 +93,8 @@ settings! {
         /// TCP port for clients. The broker also listens on `listenPort` - 2. 0 selects free ports, for
         /// tests. Without Raft, an update changes the routes at once.
         listen_port: u16 = 10_911,
-        /// Local address that the broker listens on. `0.0.0.0` and `::` accept both IPv4 and IPv6.
+        /// Local address that the broker listens on. `0.0.0.0` and `::` accept both IPv4 and IPv6. If it is not set,
+        /// a broker that advertises a loopback address and has no `trustedAddresses` listens only on that address.
         bind_address: String = "0.0.0.0".into(),
         /// IP address or host name that the broker advertises to clients. Its address is stored in each
         /// message. If empty: the machine's own IPv4 address. Without Raft, an update changes the routes at once.
@@ -498,10 +499,13 @@ settings! {
         auth_audit_only: bool = false,
         /// File that denied requests and administrative changes are appended to. If empty: the broker's log.
         audit_log_path: PathBuf = PathBuf::new(),
-        /// Addresses whose PROXY protocol headers are trusted while access control is enabled, as IP addresses
+        /// Addresses that may export, delete and reconfigure without credentials, besides this host and the members of
+        /// its group: IP addresses, CIDR blocks and host names, separated by commas.
+        trusted_addresses: String = String::new(),
+        /// Addresses whose PROXY protocol headers decide source address rules and protected mode, as IP addresses
         /// and CIDR blocks separated by commas.
         trusted_proxies: String = String::new(),
-        /// Addresses of slaves that may replicate without credentials while access control is enabled, as IP
+        /// Addresses of slaves that may replicate without credentials and without a registration, as IP
         /// addresses and CIDR blocks separated by commas. List Apache RocketMQ slaves here.
         ha_allowed_slaves: String = String::new(),
         /// Secret that replicas and slaves prove to each other on the Raft and replication ports. If empty: the

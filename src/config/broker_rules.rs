@@ -195,6 +195,11 @@ impl Settings for BrokerConfig {
         if self.broker_ip1.is_empty() {
             self.broker_ip1 = machine::local_address().to_string();
         }
+        if !is_set("bindAddress")
+            && let Some(address) = environment.bind_address.clone().or_else(|| listeners::loopback_only(self))
+        {
+            self.bind_address = address;
+        }
         if self.broker_ip2.is_empty() {
             self.broker_ip2 = self.broker_ip1.clone();
         }

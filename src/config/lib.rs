@@ -75,5 +75,5 @@ macro_rules! settings {
         }
     };
 }
-pub use machine::{is_own_address, local_address};
+pub use machine::{is_local_address, is_own_address, local_address};
 use settings;

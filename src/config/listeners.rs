@@ -1,5 +1,7 @@
 //! Checks the addresses that a broker listens on, so that `-p` rejects what a start would reject.
 
+use std::net::IpAddr;
+
 use super::address::{is_host, is_host_and_port};
 use super::broker::{BrokerConfig, BrokerRole};
 use super::schema::Refused;
@@ -25,6 +27,26 @@ impl Listener<'_> {
 /// Returns whether a listener on this host accepts connections to all addresses, of both IPv4 and IPv6.
 pub fn is_any_host(host: &str) -> bool {
     matches!(host, "0.0.0.0" | "::" | "[::]")
+}
+
+/// Returns `brokerIP1` as an IP address if it is a loopback address, and no setting names an address that other hosts reach.
+pub(super) fn loopback_only(config: &BrokerConfig) -> Option<String> {
+    let own = loopback(&config.broker_ip1)?;
+    let peers = if config.enable_dleger_commit_log { config.raft_peers() } else { Vec::new() };
+    let addresses = [&config.advertised_address, &config.advertised_leader_address];
+    let addresses = addresses.into_iter().chain(peers.iter().map(|peer| &peer.address));
+    let mut hosts = (addresses.map(|address| address.rsplit_once(':').map_or("", |(host, _)| host)))
+        .chain([config.broker_ip2.as_str(), &config.remoting_access_addr]);
+    let is_closed = config.trusted_addresses.trim().is_empty()
+        && config.floating_ip().is_none()
+        && hosts.all(|host| host.is_empty() || loopback(host).is_some());
+    is_closed.then(|| own.to_string())
+}
+
+pub(super) fn loopback(host: &str) -> Option<IpAddr> {
+    let literal =
+        if host.eq_ignore_ascii_case("localhost") { "127.0.0.1" } else { host.trim_matches(['[', ']']) };
+    literal.parse().ok().filter(IpAddr::is_loopback)
 }
 
 /// Checks `bindAddress`, which every server has.

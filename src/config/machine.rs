@@ -31,6 +31,12 @@ pub fn is_own_address(address: IpAddr) -> bool {
     if_addrs::get_if_addrs().map_or(true, |interfaces| interfaces.iter().any(|own| own.ip() == address))
 }
 
+/// Returns whether an address is known to be one of this machine's.
+pub fn is_local_address(address: IpAddr) -> bool {
+    address.is_loopback()
+        || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|own| own.ip() == address))
+}
+
 /// Returns the name of this host, or `DEFAULT_BROKER` as Java if it has none.
 pub(super) fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -62,7 +62,7 @@ settings! {
         /// Apache RocketMQ does not have this key.
         routes_max: usize = 2_000_000,
         /// Require a signature on registrations and other changes. Route lookups and other reads stay open. Apache
-        /// RocketMQ's name server has neither this key nor the next five.
+        /// RocketMQ's name server has neither this key nor the next six.
         authentication_enabled: bool = false,
         /// Credentials that brokers sign their registrations with, as `{"accessKey":"NAME","secretKey":"PASSWORD"}`.
         /// During a rotation, the field `alternateSecretKey` holds a second password that is accepted too.
@@ -74,7 +74,13 @@ settings! {
         auth_audit_only: bool = false,
         /// File that denied requests and administrative changes are appended to. If empty: the name server's log.
         audit_log_path: PathBuf = PathBuf::new(),
-        /// Addresses whose PROXY protocol headers are trusted while authentication is enabled, as IP addresses and
+        /// Addresses that may register brokers and make changes without credentials, besides this host and the known
+        /// brokers: IP addresses, CIDR blocks and host names, separated by commas.
+        trusted_addresses: String = String::new(),
+        /// For how long after its first broker a name server without authentication admits brokers from any address,
+        /// in seconds. 0 means never. Apache RocketMQ does not have this key.
+        broker_enrollment_seconds: u32 = 600,
+        /// Addresses whose PROXY protocol headers decide protected mode and the audit log, as IP addresses and
         /// CIDR blocks separated by commas.
         trusted_proxies: String = String::new(),
         /// HTTP port for `/metrics`, `/livez` and `/readyz`, on `bindAddress`. 0 disables it. Apache RocketMQ
@@ -120,6 +126,7 @@ impl Settings for NamesrvConfig {
                 "the port is also used for listenPort; choose another".into(),
             ));
         }
+        super::security::check_trusted_addresses(&self.trusted_addresses)?;
         super::Networks::parse(&self.trusted_proxies)
             .map_err(|reason| Refused::Value("trustedProxies", reason))?;
         let positive = [

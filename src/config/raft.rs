@@ -153,7 +153,12 @@ pub(super) fn resolve(config: &mut BrokerConfig, is_set: &dyn Fn(&str) -> bool) 
         config.slave_read_enable = true;
     }
     if config.raft_bind_address.is_empty() {
-        config.raft_bind_address = config.bind_address.clone();
+        // With a loopback default, `dLegerPeers` can name another loopback address than `brokerIP1`.
+        let is_derived = !is_set("bindAddress") && !super::is_any_host(&config.bind_address);
+        let own = config.raft_peers().into_iter().find(|peer| Some(peer.id) == config.raft_self_id());
+        let own = own.and_then(|peer| super::listeners::loopback(peer.address.rsplit_once(':')?.0));
+        config.raft_bind_address =
+            own.filter(|_| is_derived).map_or_else(|| config.bind_address.clone(), |ip| ip.to_string());
     }
     // An entry stands in one file of the log.
     let half = usize::try_from(config.mapped_file_size_commit_log / 2).unwrap_or(usize::MAX);

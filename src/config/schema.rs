@@ -21,6 +21,8 @@ pub struct Environment {
     pub home: Option<PathBuf>,
     /// `ROCKETMQ_ZONE`, where the broker is.
     pub zone: Option<String>,
+    /// `QUORATE_BIND_ADDRESS`, which replaces the default of a broker's `bindAddress`. The container images set it.
+    pub bind_address: Option<String>,
     /// The `-D` options in `JAVA_OPT` and `JAVA_OPT_EXT`.
     pub jvm_options: JvmOptions,
 }
@@ -34,6 +36,7 @@ impl Environment {
             rocketmq_home: text("ROCKETMQ_HOME"),
             home: text("HOME").map(PathBuf::from),
             zone: JvmOptions::of_process().get(ZONE).map(str::to_owned).or(text("ROCKETMQ_ZONE")),
+            bind_address: text("QUORATE_BIND_ADDRESS"),
             jvm_options: JvmOptions::of_process(),
         }
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::BrokerConfig;
+use super::address::{is_host, split_list};
 use super::schema::Refused;
 
 /// Keys that are read at startup and cannot be updated at run time.
@@ -72,6 +73,7 @@ impl BrokerConfig {
 
 pub(super) fn check(config: &BrokerConfig) -> Result<(), Refused> {
     check_classes(config)?;
+    check_trusted_addresses(&config.trusted_addresses)?;
     for (key, list) in
         [("trustedProxies", &config.trusted_proxies), ("haAllowedSlaves", &config.ha_allowed_slaves)]
     {
@@ -106,6 +108,21 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Refused> {
         return Err(Refused::Value(key, reason.into()));
     }
     Ok(())
+}
+
+pub(super) fn check_trusted_addresses(list: &str) -> Result<(), Refused> {
+    let Some(item) = split_list(list).find(|item| parse_network(item).is_none() && !is_name(item)) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "{item:?} is not an IP address, a CIDR block or a host name; expected a list such as 192.0.2.7,10.1.0.0/16,admin"
+    );
+    Err(Refused::Value("trustedAddresses", reason))
+}
+
+/// A resolver would read `10.1` as the address 10.0.0.1.
+fn is_name(text: &str) -> bool {
+    is_host(text) && text.contains(|c: char| c.is_ascii_alphabetic()) && !text.contains(':')
 }
 
 /// Rejects custom Java classes: their rules would silently not apply.
@@ -209,6 +226,11 @@ mod tests {
                 "custom Java classes are not supported",
             ),
             (vec!["authenticationWhitelist=HEART_BEAT"], "\"HEART_BEAT\" is not a request code"),
+            (
+                vec!["trustedAddresses=admin,10.1"],
+                "\"10.1\" is not an IP address, a CIDR block or a host name",
+            ),
+            (vec!["trustedAddresses=10.0.0.0/33"], "\"10.0.0.0/33\" is not an IP address"),
             (vec!["trustedProxies=10.0.0.0/8,proxy"], "\"proxy\" is not an IP address"),
             ([&raft[..], &["aclEnable=true"]].concat(), "set the same innerClientAuthenticationCredentials"),
         ] {

@@ -208,8 +208,9 @@ async fn serve(
     let (listener, port) = listener.map_err(|error| cannot_listen(&options, &options.listen, &error))?;
     open_ports.push(port);
     address.set_port(listener.local_addr().port());
-    let server =
-        Server::from_listener(listener, config).with_tls(security.acceptor.clone()).with_admission(admission);
+    let server = Server::from_listener(listener, config)
+        .with_tls(security.acceptor.clone())
+        .with_admission(Some(admission));
     let first = address.port().saturating_add(2);
     let range = options.ports.clone().unwrap_or(first..=first.saturating_add(DEFAULT_PORTS - 1));
     let (advertised, name_servers) =
@@ -329,7 +330,7 @@ fn listen_for_grpc(
         };
     match bound {
         Ok((listener, port)) => {
-            let server = Server::from_listener(listener, config).with_admission(admission);
+            let server = Server::from_listener(listener, config).with_admission(Some(admission));
             let listener = Listener::new(server, security.grpc_acceptor.clone());
             Ok(Some((listener.queueing(REQUEST_BYTES_MAX), port)))
         }

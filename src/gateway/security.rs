@@ -29,7 +29,7 @@ pub(super) struct Options {
     /// [default: $ROCKETMQ_ACCESS_KEY and $ROCKETMQ_SECRET_KEY, or $QUORATE_CREDENTIALS_FILE]
     #[arg(long, alias = "credentialsFile", value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// Accept a PROXY header only from this address or CIDR block; may be repeated [default: from anyone, or
+    /// Accept a PROXY header only from this address or CIDR block; may be repeated [default: from loopback, or
     /// from no one if the gateway has credentials]
     #[arg(long, value_name = "CIDR", value_parser = parse_proxy)]
     trusted_proxy: Vec<IpNet>,
@@ -48,8 +48,8 @@ pub(super) struct Security {
     /// Whether the connections for plaintext clients use TLS too.
     encrypts_all: bool,
     credentials: Option<Credentials>,
-    /// `None` if anyone may send a PROXY header.
-    proxies: Option<Networks>,
+    /// The peers whose PROXY header is believed.
+    proxies: Networks,
     handshake_failures: Mutex<LogOnce>,
 }
 
@@ -78,7 +78,10 @@ impl Security {
         }
         let failed = |error| format!("TLS: {error}");
         let connector = (config.enable != Some(false)).then(|| Connector::new(&config, &disk));
-        let is_open = options.trusted_proxy.is_empty() && credentials.is_none();
+        let proxies = match options.trusted_proxy.is_empty() && credentials.is_none() {
+            true => Networks::parse("127.0.0.0/8,::1")?,
+            false => Networks(options.trusted_proxy.clone()),
+        };
         Ok(Self {
             acceptor: Acceptor::new(&config, &disk).map_err(failed)?,
             grpc_acceptor: Acceptor::for_grpc(&config, &disk).map_err(failed)?,
@@ -86,7 +89,7 @@ impl Security {
             connector: connector.transpose().map_err(failed)?,
             encrypts_all: config.is_client_enabled(),
             credentials,
-            proxies: (!is_open).then(|| Networks(options.trusted_proxy.clone())),
+            proxies,
             handshake_failures: Mutex::default(),
         })
     }
@@ -122,9 +125,9 @@ impl Security {
         request.signed(self.credentials.as_ref())
     }
 
-    /// Brokers apply source address rules to the address that the gateway passes on, so a client must not choose it.
+    /// Brokers apply protected mode and source address rules to the address that the gateway passes on, so a client must not choose it.
     pub(super) fn trusts_proxy(&self, peer: IpAddr) -> bool {
-        self.proxies.as_ref().is_none_or(|proxies| proxies.contains(peer))
+        self.proxies.contains(peer)
     }
 
     /// A gateway needs credentials for brokers that require authentication.
@@ -134,13 +137,11 @@ impl Security {
 
     /// Returns the rule of [`Security::trusts_proxy`] and the limits of unauthenticated connections, for a server. Their number is a
     /// share of `connections`.
-    pub(super) fn admission(&self, server: &ServerConfig, connections: usize) -> Option<Admission> {
+    pub(super) fn admission(&self, server: &ServerConfig, connections: usize) -> Admission {
         let budget = AnonymousBudget::new(server.frame_bytes_max, server.input_bytes_max)
             .raised_by(server.input_key)
             .with_share_of(connections);
-        self.proxies
-            .clone()
-            .map(|proxies| Admission { proxies, budget: self.has_credentials().then_some(budget) })
+        Admission { proxies: self.proxies.clone(), budget: self.has_credentials().then_some(budget) }
     }
 
     /// Returns the cause and the remedy if a probe failed because of the gateway's credentials or TLS settings.

@@ -13,6 +13,10 @@ use subtle::ConstantTimeEq;
 pub const SEND_ID: &str = "x-quorate-send-id";
 /// The metadata that marks a replay, and gives the milliseconds since the first attempt.
 pub const REPLAY_MS: &str = "x-quorate-replay-ms";
+/// The metadata with which a gateway makes all attempts of a send choose the same group: the layout of the topic's queues that a broker
+/// has last told it, or the empty text. A broker with another layout rejects a first attempt with `PRECONDITION_FAILED`, and that
+/// layout as the message.
+pub const ROUTE: &str = "x-quorate-route";
 /// The metadata that a gateway adds to every call.
 pub const GATEWAY: &str = "x-quorate-gateway";
 const AUTHORIZATION: &str = "authorization";

@@ -1,4 +1,4 @@
-//! Requires credentials for requests that change routes, the KV config or the settings (`authenticationEnabled`).
+//! Who may change routes, the KV config or the settings: a user with `authenticationEnabled`, and otherwise a trusted address.
 
 use std::net::SocketAddr;
 use std::sync::Once;
@@ -15,16 +15,17 @@ use quorate_protocol::remoting::{Command, Connection, RequestCode};
 
 /// What a request does, as far as access control is concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     /// Clients need routes before they reach a broker, and not all of them sign these requests.
     Read,
     /// Brokers send these every few seconds, so they are not logged.
     Registration,
     Administrative,
+    Unserved,
 }
 
-/// A code that is not listed needs credentials.
-fn kind(code: RequestCode) -> Kind {
+/// A code that is not listed reaches no handler.
+pub(super) fn kind(code: RequestCode) -> Kind {
     use RequestCode as Code;
     match code {
         Code::GetRouteinfoByTopic
@@ -47,7 +48,15 @@ fn kind(code: RequestCode) -> Kind {
         | Code::RegisterTopicInNamesrv
         | Code::BrokerHeartbeat
         | Code::QueryDataVersion => Kind::Registration,
-        _ => Kind::Administrative,
+        Code::PutKvConfig
+        | Code::DeleteKvConfig
+        | Code::AssignName
+        | Code::ForgetName
+        | Code::WipeWritePermOfBroker
+        | Code::AddWritePermOfBroker
+        | Code::DeleteTopicInNamesrv
+        | Code::UpdateNamesrvConfig => Kind::Administrative,
+        _ => Kind::Unserved,
     }
 }
 
@@ -64,7 +73,11 @@ pub(super) fn admission(config: &NamesrvConfig, frame_bytes_max: usize) -> Optio
 pub(super) fn warn_if_open(config: &NamesrvConfig, address: SocketAddr) {
     static WARNED: Once = Once::new();
     if !config.authentication_enabled {
-        audit::warn_if_exposed(&WARNED, address, "anyone who reaches this name server can change its routes");
+        audit::warn_if_exposed(
+            &WARNED,
+            address,
+            "while it enrolls brokers, anyone who reaches this name server can add routes",
+        );
     }
 }
 
@@ -99,14 +112,14 @@ impl Access {
         if is_known { response.with_field(HAS_USER, "true") } else { response }
     }
 
-    /// Checks a request. Returns the entry for the audit log if it is administrative.
+    /// Checks a request. Returns whether a user has signed it, and the entry for the audit log if it is administrative.
     pub(super) fn admit(
         &self,
         connection: &Connection,
         request: &Command,
-    ) -> Result<Option<PendingChange>, Denied> {
+    ) -> Result<(bool, Option<PendingChange>), Denied> {
         let is_protected = |code: &RequestCode| !self.users.is_empty() && kind(*code) != Kind::Read;
-        let Some(code) = request.request_code().filter(is_protected) else { return Ok(None) };
+        let Some(code) = request.request_code().filter(is_protected) else { return Ok((false, None)) };
         let name = signature::access_key(request);
         let is_signer = |user: &Credentials| {
             Some(user.access_key.as_str()) == name && signature::verify(request, &user.secret_key)
@@ -124,6 +137,6 @@ impl Access {
             ));
             self.audit.deny(Stage::Authentication, subject, denied)?;
         }
-        Ok((kind(code) == Kind::Administrative).then(|| self.audit.change(subject, request)))
+        Ok((is_verified, (kind(code) == Kind::Administrative).then(|| self.audit.change(subject, request))))
     }
 }

@@ -11,6 +11,7 @@ mod kv;
 mod meter;
 mod owners_file;
 mod process;
+mod protection;
 mod refusal;
 mod routes;
 mod serve;
@@ -23,17 +24,19 @@ use std::time::{Duration, Instant};
 pub use process::{command, run_main};
 use quorate_base::env::{Clock, lock, read_lock, spawn_blocking, write_lock};
 use quorate_base::model::limits;
-use quorate_protocol::remoting::body::Claimant;
+use quorate_protocol::remoting::body::{Claimant, NameClaims};
 use quorate_protocol::remoting::budget::InputBudget;
-use quorate_protocol::remoting::header::{MIN_UPTIME_MS, REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
+use quorate_protocol::remoting::header::{
+    BrokerNameRequestHeader, MIN_UPTIME_MS, REGISTRATION_IGNORED, RegisterBrokerResponseHeader,
+};
 use quorate_protocol::remoting::request_metrics::RequestMetrics;
 use quorate_protocol::remoting::{Answer, Command, Connection, RequestCode, ResponseCode, Service, json};
 pub use serve::{Running, StartError, start};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, warn};
 
 use self::access::Access;
-use self::handlers::{broker, settings as config_requests, topic};
+use self::handlers::{broker, settings as config_requests, success, topic};
 use self::kv::{KvStore, ORDER_TOPICS};
 use self::meter::Meter;
 use self::owners_file::OwnersFile;
@@ -44,6 +47,10 @@ use self::settings::Settings;
 /// A registration longer than this is read on a thread of its own: some ten thousand topics take a hundred
 /// milliseconds, in which no other connection would be served.
 const LONG_BODY_BYTES: usize = 32 << 10;
+
+/// After a start, lookups wait this long for the remembered groups to register. Clients time out after 3 s.
+const REGISTRATION_WAIT: Duration = Duration::from_millis(2500);
+const REGISTRATION_POLL: Duration = Duration::from_millis(10);
 
 /// Everything that a request can be about. Locks are held for moments and never while waiting; whoever needs two takes
 /// `routes` before `kv`.
@@ -61,6 +68,10 @@ struct Namesrv {
     started: Instant,
     /// Lets `rollingRestart` recognize a restart.
     started_ms: i64,
+    /// Until when lookups wait for the remembered groups.
+    waits_until: tokio::time::Instant,
+    /// True during the shutdown, which closes the brokers' connections before the last lookups are answered.
+    is_stopping: watch::Receiver<bool>,
     /// Bounds the requests that are worked on at a time.
     turns: Semaphore,
     requests: RequestMetrics,
@@ -69,6 +80,9 @@ struct Namesrv {
 impl Service for Namesrv {
     async fn call(&self, connection: &Connection, request: Command) -> Answer {
         let timer = self.requests.start(&request, false);
+        if request.request_code() == Some(RequestCode::GetRouteinfoByTopic) {
+            self.await_masters().await;
+        }
         let _turn = self.turns.acquire().await;
         timer.until(match self.answer_if_allowed(connection, &request).await {
             Ok(response) => Answer::Now(response),
@@ -80,8 +94,8 @@ impl Service for Namesrv {
     }
 
     fn closed(&self, connection: &Connection) {
-        if self.brokers().remove(&connection.id()).is_some() {
-            let changes = self.routes_mut().disconnected(connection.id());
+        if self.brokers().remove(&connection.id()).is_some() && !*self.is_stopping.borrow() {
+            let changes = self.routes_mut().disconnected(connection.id(), self.clock.now_ms());
             self.tell(changes);
         }
     }
@@ -93,7 +107,15 @@ impl Namesrv {
         connection: &Connection,
         request: &Command,
     ) -> Result<Command, Refusal> {
-        let change = self.access.admit(connection, request)?;
+        let (is_signed, change) = self.access.admit(connection, request)?;
+        if !is_signed && let Err(refusal) = self.check_protection(connection, request).await {
+            // A replaced group must still learn of its successor.
+            let is_claim = request.request_code() == Some(RequestCode::AnnounceClaim);
+            let claimant = is_claim.then(|| request.json::<Claimant>().ok()).flatten().ok_or(refusal)?;
+            return Ok(
+                success().with_json(&self.routes().claims_to(&claimant.broker_name, self.clock.now_ms()))
+            );
+        }
         let answer = self.answer(connection, request).await;
         match change {
             Some(change) => Ok(change.finish(answer.unwrap_or_else(|refusal| refusal.response()))),
@@ -106,7 +128,8 @@ impl Namesrv {
         use RequestCode as Code;
         let config = self.settings.current();
         let now_ms = self.clock.now_ms();
-        let Some(code) = request.request_code() else { return Ok(Command::not_supported(request.code)) };
+        let code = request.request_code().filter(|code| access::kind(*code) != access::Kind::Unserved);
+        let Some(code) = code else { return Ok(Command::not_supported(request.code)) };
         match code {
             Code::PutKvConfig => handlers::kv::put(&self.kv, request).await,
             Code::GetKvConfig => handlers::kv::get(&self.kv, request),
@@ -116,6 +139,20 @@ impl Namesrv {
             Code::RegisterBroker => self.register_broker(connection, request).await,
             Code::UnregisterBroker => self.unregister_broker(connection, request),
             Code::AnnounceClaim => self.announce_claim(connection, request).await,
+            Code::AssignName => {
+                let sender = self.sender(connection, request);
+                self.routes_mut().assign(request.json()?, &sender, now_ms)?;
+                self.owners.save(&self.routes).await;
+                Ok(success())
+            }
+            Code::ForgetName => {
+                let BrokerNameRequestHeader { broker_name } = request.header()?;
+                if !self.routes_mut().forget(&broker_name) {
+                    return Err(Refusal::Registered(broker_name));
+                }
+                self.owners.save(&self.routes).await;
+                Ok(success())
+            }
             Code::GetClaims => {
                 let response = Command::response(ResponseCode::Success)
                     .with_field("bootTimestamp", self.started_ms.to_string());
@@ -132,7 +169,7 @@ impl Namesrv {
                 if self.is_waiting_for_brokers() || self.is_too_new_for(request) {
                     return Err(Refusal::NotReady);
                 }
-                topic::route(&self.routes(), &self.kv, &config, request)
+                topic::route(&self.routes(), &self.kv, &config, request, now_ms)
             }
             Code::GetAllTopicListFromNameserver => topic::all(&self.routes(), &config),
             Code::GetTopicsByCluster => topic::of_cluster(&self.routes(), &config, request),
@@ -159,11 +196,12 @@ impl Namesrv {
         // First of all, so that a connection that closes meanwhile finds it.
         self.brokers().insert(connection.id(), connection.clone());
         let register = {
-            let (routes, request, connection) = (Arc::clone(&self.routes), request.clone(), connection.id());
+            let origin = (connection.id(), self.sender(connection, request));
+            let (routes, request) = (Arc::clone(&self.routes), request.clone());
             let (now_ms, replaces) = (self.clock.now_ms(), config.delete_topic_with_broker_registration);
             let routes_max = limits::ROUTES.at(config.routes_max);
             move |meter: json::Meter<'_>| {
-                let registration = broker::registration(&request, connection, now_ms, replaces, meter)?;
+                let registration = broker::registration(&request, origin, now_ms, replaces, meter)?;
                 registration.check_limits()?;
                 let registered = write_lock(&routes).register_within(registration, routes_max)?;
                 Ok::<_, Refusal>(registered)
@@ -206,9 +244,10 @@ impl Namesrv {
         let claimant: Claimant = request.json()?;
         let (name, now_ms) = (claimant.broker_name.clone(), self.clock.now_ms());
         self.brokers().insert(connection.id(), connection.clone());
-        self.routes_mut().announce(claimant, connection.id(), now_ms)?;
+        let sender = self.sender(connection, request);
+        let conflict = self.routes_mut().announce(claimant, &sender, connection.id(), now_ms)?;
         self.owners.save(&self.routes).await;
-        Ok(Command::response(ResponseCode::Success).with_json(&self.routes().claims_to(&name, now_ms)))
+        Ok(success().with_json(&NameClaims { conflict, ..self.routes().claims_to(&name, now_ms) }))
     }
 
     fn unregister_broker(&self, connection: &Connection, request: &Command) -> Result<Command, Refusal> {
@@ -217,10 +256,17 @@ impl Namesrv {
             let mut routes = self.routes_mut();
             // It may have been started again since.
             let is_late = routes.has_left(&member, connection.id());
-            (!is_late).then(|| routes.unregister(&broker_name, &member)).flatten()
+            (!is_late).then(|| routes.unregister(&broker_name, &member, self.clock.now_ms())).flatten()
         };
         self.tell(change);
         Ok(Command::response(ResponseCode::Success))
+    }
+
+    /// Waits briefly after a start. A route without one of its groups would move the keys of ordered messages.
+    async fn await_masters(&self) {
+        while tokio::time::Instant::now() < self.waits_until && !self.routes().has_all_masters() {
+            tokio::time::sleep(REGISTRATION_POLL).await;
+        }
     }
 
     /// Returns whether `needWaitForService` still holds back route requests.

@@ -1,4 +1,4 @@
-//! The file in which a name server keeps the replaced and the contested names.
+//! The file in which a name server keeps the owner of each name.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ impl OwnersFile {
             Err(error) => Err(error.to_string()),
         };
         read.unwrap_or_else(|error| {
-            warn!(path = %self.path.display(), error, "cannot read which groups were replaced; relying on the running groups");
+            warn!(path = %self.path.display(), error, "cannot read the owners of names; relying on the running groups");
             Owners::new()
         })
     }
@@ -46,7 +46,7 @@ impl OwnersFile {
                 disk.replace_without_backup(&path, &json::to_vec(&owners))
             };
             if let Ok(Err(error)) = spawn_blocking(write).await {
-                warn!(path = %self.path.display(), %error, "cannot save which groups were replaced; check kvConfigPath");
+                warn!(path = %self.path.display(), %error, "cannot save the owners of names; check kvConfigPath");
             }
             *written = revision;
         }

@@ -47,6 +47,10 @@ pub(super) enum Refusal {
     BlackListed(config::Error),
     #[error("{0}")]
     Denied(#[from] Denied),
+    #[error("{0}")]
+    Protected(String),
+    #[error("a broker of {0} is registered; stop the group first")]
+    Registered(String),
     #[error("string2Properties error")]
     Properties,
     #[error("{0}")]
@@ -65,6 +69,7 @@ impl Refusal {
             | Self::Limit(_)
             | Self::NoNamespaceOrKey
             | Self::NotReady
+            | Self::Registered(_)
             | Self::Disabled
             | Self::Kv(_)
             | Self::Properties
@@ -72,7 +77,7 @@ impl Refusal {
             Self::OverBudget(_) => ResponseCode::SystemBusy,
             Self::NoItem(..) | Self::NoNamespace(_) => ResponseCode::QueryNotFound,
             Self::NoRoute(_) => ResponseCode::TopicNotExist,
-            Self::BlackListed(_) | Self::Denied(_) => ResponseCode::NoPermission,
+            Self::BlackListed(_) | Self::Denied(_) | Self::Protected(_) => ResponseCode::NoPermission,
         };
         Command::response(code).with_remark(self.to_string())
     }

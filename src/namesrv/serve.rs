@@ -158,8 +158,13 @@ pub async fn start(
         warn!(%error, "starting without the key-value configuration and the owners of names");
     }
     let owners = OwnersFile::beside(&config.kv_config_path, disk.clone());
+    let routes = RouteTable::with_owners(owners.load(), clock.now_ms());
+    let wait = if routes.has_all_masters() { Duration::ZERO } else { super::REGISTRATION_WAIT };
+    let (stop, stopped) = watch::channel(false);
     let namesrv = Arc::new(Namesrv {
-        routes: Arc::new(RwLock::new(RouteTable::with_owners(owners.load(), clock.now_ms()))),
+        routes: Arc::new(RwLock::new(routes)),
+        waits_until: tokio::time::Instant::now() + wait,
+        is_stopping: stopped.clone(),
         owners,
         kv,
         access,
@@ -172,7 +177,6 @@ pub async fn start(
         started_ms: clock.now_ms(),
         clock,
     });
-    let (stop, stopped) = watch::channel(false);
     let task = spawn(async move {
         tokio::select! {
             () = run(server, http, namesrv, client, to_tell, stopped) => {}

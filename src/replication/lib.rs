@@ -36,15 +36,15 @@ pub use delivered::Deliveries;
 pub use error::Error;
 pub(crate) use fitness::Unfit;
 pub use fitness::{Probed, UnfitCause};
-pub use ha::{Copied, CopyStatus, HaSettings, MasterLog, Slave, SlaveStatus, Slaves};
+pub use ha::{Copied, CopyStatus, HaSettings, MasterLog, Slave, SlaveGate, SlaveStatus, Slaves};
 pub use handle::Replication;
 pub use peer_auth::{Denial, DenialReason, PeerAuth, PeerPolicy, Port};
 pub use pending::{PendingAppend, PendingChange};
 pub use permit::LeaderPermit;
 pub use queue::QueueLimits;
 pub use raft::{
-    CONVERTED_FILE, Founder, Promotion, Restoration, RestoreTarget, SavedReplica, Tail, TakeoverPlan, scrub,
-    snapshot_content, snapshot_end, snapshot_history,
+    CONVERTED_FILE, Founder, Promotion, Restoration, RestoreTarget, STORE_KEY_FILE, SavedReplica, Tail,
+    TakeoverPlan, scrub, snapshot_content, snapshot_end, snapshot_history,
 };
 pub use role::Role;
 pub use settings::{FlushMode, GroupSettings, Peer};

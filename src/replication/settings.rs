@@ -1,6 +1,9 @@
 //! The flush mode, and the settings of a Raft group.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use quorate_protocol::net::Trust;
 
 /// When an append counts as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +29,8 @@ pub struct GroupSettings {
     pub client_address: String,
     /// The address that the Raft port is opened on; the port is the one of `peers`.
     pub bind_address: String,
+    /// The addresses that the Raft port admits besides the members'. `None` admits all, because a secret protects the port.
+    pub trust: Option<Arc<Trust>>,
     /// Whether an entry is synced before it counts (`flushDiskType`).
     pub flush: FlushMode,
     /// Time between two heartbeats (`raftHeartbeatIntervalMs`).

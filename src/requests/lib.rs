@@ -15,7 +15,7 @@ use quorate_protocol::remoting::Command;
 pub use self::ignored::ignored_until;
 pub use self::misread::{MESSAGE_GONE, Misread};
 pub use self::pull::resume_pull;
-pub use self::row::{Effect, Kind, Relay, Row, ServedBy};
+pub use self::row::{Effect, Kind, Protection, Relay, Row, ServedBy};
 pub use self::table::{Served, ServedCode, lookup};
 
 /// Returns `None` if brokers do not serve a request.

@@ -78,10 +78,22 @@ pub enum Relay {
     Read,
 }
 
+/// Who may send a request to a broker that enforces no authentication.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    /// Anyone: the requests of stock clients, and reads of status.
+    Open,
+    /// Anyone may create its subject. A change of an existing one needs a trusted address, which the operation checks.
+    Creation,
+    /// Only a trusted address, because it exports, destroys or reconfigures.
+    Protected,
+}
+
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
     pub kind: Kind,
     pub served_by: ServedBy,
+    pub protection: Protection,
     /// All of these must hold.
     pub needs: &'static [Need],
     /// A replica rejects it on a floating address that it has taken over, because a tool would mistake it for the owner.
@@ -93,8 +105,22 @@ pub struct Row {
 }
 
 impl Row {
-    pub(crate) const fn new(kind: Kind, served_by: ServedBy, needs: &'static [Need]) -> Self {
-        Self { kind, served_by, needs, is_owner_only: false, has_settings: false, relay: None, misread: None }
+    pub(crate) const fn new(
+        kind: Kind,
+        served_by: ServedBy,
+        protection: Protection,
+        needs: &'static [Need],
+    ) -> Self {
+        Self {
+            kind,
+            served_by,
+            protection,
+            needs,
+            is_owner_only: false,
+            has_settings: false,
+            relay: None,
+            misread: None,
+        }
     }
 
     pub(crate) const fn owner_only(self) -> Self {

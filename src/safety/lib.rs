@@ -33,6 +33,8 @@ pub struct Replica {
     pub may_have_lease: bool,
     /// It has met a leader that lacks entries which it has committed.
     pub is_diverged: bool,
+    /// Another replica has seen its store in a later state, and it has not surveyed all voters since.
+    pub is_reverted: bool,
 }
 
 /// What a replica is about to do, with the evidence that it has.
@@ -92,6 +94,8 @@ pub enum Rule {
     FencedSender,
     /// A replica that has seen two histories adds to neither, and keeps its own.
     Diverged,
+    /// A store that has gone back in time has forgotten its votes too, so it cannot tell a leader from a deposed one.
+    Reverted,
     /// A replica adopts each old membership while it copies the log. In those that name an earlier store with its ID, it can be a
     /// majority alone or with long removed members.
     ForeignMembership,
@@ -117,10 +121,11 @@ pub enum Rule {
 }
 
 impl Rule {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::WrongStore,
         Self::FencedSender,
         Self::Diverged,
+        Self::Reverted,
         Self::ForeignMembership,
         Self::Lease,
         Self::TailCut,
@@ -143,8 +148,16 @@ pub fn decide(replica: &Replica, act: Act) -> Result<(), Rule> {
 /// Returns all rules that forbid an act.
 #[inline]
 pub fn objections(replica: &Replica, act: Act) -> impl Iterator<Item = Rule> {
-    let Replica { identity, term: own_term, committed, barrier, tail_bound, may_have_lease, is_diverged } =
-        *replica;
+    let Replica {
+        identity,
+        term: own_term,
+        committed,
+        barrier,
+        tail_bound,
+        may_have_lease,
+        is_diverged,
+        is_reverted,
+    } = *replica;
     Rule::ALL.into_iter().filter(move |rule| match (rule, act) {
         (Rule::WrongStore, Act::Respond { addressee, .. }) => addressee.is_some_and(|it| it != identity),
         (Rule::FencedSender, Act::Respond { is_sender_fenced, .. }) => is_sender_fenced,
@@ -156,6 +169,14 @@ pub fn objections(replica: &Replica, act: Act) -> impl Iterator<Item = Rule> {
             | Act::Lead { .. }
             | Act::Discard { .. },
         ) => is_diverged,
+        (
+            Rule::Reverted,
+            Act::Respond { .. }
+            | Act::Campaign { .. }
+            | Act::CountVote
+            | Act::TrustLeader { .. }
+            | Act::Discard { .. },
+        ) => is_reverted,
         (Rule::ForeignMembership, Act::Campaign { named }) => {
             !named.contains(&Some(identity)) || named.iter().flatten().any(|it| *it != identity)
         }

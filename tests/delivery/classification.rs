@@ -68,6 +68,7 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
     ),
     ("it limits only statistics: src/broker/stats/tests.rs", "statsEntriesMax"),
     ("it frees the queues of a dead consumer: tests/raft/client_state.rs", "lockMaxLiveTime"),
+    ("it decides who administers: tests/security/protected/commands.rs", "trustedAddresses"),
     ("it addresses replies: tests/security/isolation/replies.rs", "bindRepliesToUser"),
     (
         "they direct the client, which the model plays itself: tests/conformance",

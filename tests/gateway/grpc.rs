@@ -228,6 +228,27 @@ async fn a_send_is_replayed_with_its_id_and_its_signature() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn all_attempts_of_a_send_carry_the_route_that_a_broker_has_told() {
+    const ROUTE: &str = "x-quorate-route";
+    let mut scene = Scene::start(true, &[]).await;
+    let sent = scene.send(b"pinned");
+    let mut rejected = scene.ports[0].expect("SendMessage").await;
+    assert_eq!(rejected.header(ROUTE), Some(""));
+    let status = pb::Status { message: "layout".into(), ..status(Code::PreconditionFailed) };
+    rejected.write(&pb::HeartbeatResponse { status: Some(status) });
+    rejected.end("0");
+    let first = scene.ports[0].expect("SendMessage").await;
+    assert_eq!((first.header(ROUTE), first.header(REPLAY_MS)), (Some("layout"), None));
+    scene.fail_over(Fault::Kill);
+    let mut replay = scene.ports[1].expect("SendMessage").await;
+    assert_eq!((replay.header(ROUTE), replay.header(REPLAY_MS).is_some()), (Some("layout"), true));
+    replay.respond(Code::Ok);
+    assert_eq!(code(&sent.await.unwrap().status), Code::Ok);
+    let _next = scene.send(b"next");
+    assert_eq!(scene.ports[1].expect("SendMessage").await.header(ROUTE), Some("layout"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_sends_beyond_the_buffer_wait_by_flow_control() {
     const SENDS: usize = 64;
     let mut scene = Scene::start(true, &["--buffer-mib", "16"]).await;

@@ -16,8 +16,8 @@ use crate::gateway::Gateway;
 use crate::harness::grpc::pb::{Code, Permission};
 use crate::harness::grpc::{Client, Headers, code};
 use crate::harness::{
-    ChildProcess, Peer, Servers, TestCluster, broker_port, free_port, request, route_lookup, start_broker,
-    start_namesrv, start_namesrv_at, texts, update_topic, wait,
+    ChildProcess, Peer, RaftGroup, Replica, Servers, TestCluster, broker_port, free_port, request,
+    route_lookup, start_broker, start_namesrv, start_namesrv_at, texts, update_topic, wait,
 };
 
 const QUEUES: i32 = 2;
@@ -124,7 +124,7 @@ async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brok
     let folder = tempfile::tempdir().unwrap();
     let (namesrv, address) = start_namesrv(folder.path());
     let (_first, informed, _) = start_group("broker-a", folder.path(), &[address]).await;
-    let (_second, uninformed, second) = start_group("broker-b", folder.path(), &[address]).await;
+    let (mut restarted, _, second) = start_group("broker-b", folder.path(), &[address]).await;
     second.ok(update_topic("Unordered", 1, "")).await;
     wait("both groups", async || (writable(&informed).await.len() == 4).then_some(())).await;
     assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
@@ -132,6 +132,8 @@ async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brok
     assert!((1..MESSAGE_GROUPS).contains(&placed.len()));
 
     namesrv.signal(Signal::STOP);
+    assert!(restarted.terminate().success());
+    let (_second, uninformed, second) = start_group("broker-b", folder.path(), &[address]).await;
     // The second round finds the route that the first one has cached.
     for _ in 0..2 {
         let codes = send_all(&uninformed).await;
@@ -144,6 +146,31 @@ async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brok
     wait("the route", async || (writable(&uninformed).await.len() == 4).then_some(())).await;
     assert!(send_all(&uninformed).await.values().all(|code| *code == Code::Ok));
     assert_eq!(queues(&second).await, placed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_places_fifo_messages_while_the_name_servers_are_silent() {
+    let folder = tempfile::tempdir().unwrap();
+    let (namesrv, address) = start_namesrv(folder.path());
+    let mut group = RaftGroup::prepare(None, &[]).await;
+    group.namesrv_addr = address;
+    group.replicas.iter_mut().for_each(Replica::open_grpc_and_http);
+    group.start_all().await;
+    let (_other, informed, other) = start_group("broker-b", folder.path(), &[address]).await;
+    group.peer(0).ok(update_topic("T", QUEUES.cast_unsigned(), "+message.type=FIFO")).await;
+    wait("both groups", async || (writable(&informed).await.len() == 4).then_some(())).await;
+    assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
+    let placed = queues(&other).await;
+    // No client has asked the replicas for the route. They look it up within two seconds of the topic's creation.
+    sleep(2 * REGISTRATION_TIME).await;
+
+    namesrv.signal(Signal::STOP);
+    let leader = group.leader().await;
+    group.kill(leader);
+    let client = Headers::of("client").connect(&group.grpc_address(group.healthy().await));
+    let codes = send_all(&client).await;
+    assert!(codes.values().all(|code| *code == Code::Ok), "{codes:?}");
+    assert_eq!(queues(&other).await, placed);
 }
 
 #[tokio::test]

@@ -286,6 +286,40 @@ async fn sends_spread_over_two_groups_and_a_replay_at_the_other_is_stored_once()
 }
 
 #[tokio::test]
+async fn a_replay_with_the_pinned_route_is_stored_once_after_the_route_has_changed() {
+    let cluster = start(2, "", |_| {}).await;
+    let port_b = free_port();
+    let (another, at_b, peer_b) = start_another(&cluster, |config| {
+        (config.broker_name, config.grpc_server_port) = ("broker-b".into(), port_b);
+    })
+    .await;
+    let attempt = |id: &str, pin: &str| {
+        Headers::of("gateway").with("x-quorate-send-id", id).with("x-quorate-route", pin)
+    };
+    let messages =
+        |id: &str| if id.ends_with(['0', '2', '4']) { fifo("T", id, id) } else { message("T", id) };
+    let rejected =
+        try_send(&attempt("id0", "").connect(&cluster.grpc_addr()), vec![messages("id0")]).await.status;
+    assert_eq!(code(&rejected), Code::PreconditionFailed);
+    let (pin, ids) = (rejected.unwrap().message, Vec::from_iter((0..16).map(|number| format!("id{number}"))));
+    for id in &ids {
+        send(&attempt(id, &pin).connect(&cluster.grpc_addr()), messages(id)).await;
+    }
+
+    peer_b.ok(update_topic("T", 30, "")).await;
+    wait("the new route", async || (route(&at_b, "T").await.message_queues.len() == 32).then_some(())).await;
+    let address_b = format!("127.0.0.1:{port_b}");
+    for id in &ids {
+        send(&attempt(id, &pin).with("x-quorate-replay-ms", "10").connect(&address_b), messages(id)).await;
+    }
+    let outdated = try_send(&attempt("new", &pin).connect(&address_b), vec![messages("new")]).await;
+    assert_eq!(code(&outdated.status), Code::PreconditionFailed);
+    assert_eq!((stored(&cluster.peer(), "T", 2).await.len(), stored(&peer_b, "T", 30).await.len()), (16, 0));
+    another.stop().await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_group_without_a_master_keeps_its_fifo_queues_and_gets_no_other_messages() {
     let cluster = start(1, "", |config| config.forward_timeout = 300).await;
     let (master, _, peer_b) = start_another(&cluster, |config| config.broker_name = "broker-b".into()).await;

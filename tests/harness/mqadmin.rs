@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use super::net::Net;
 use super::{MQADMIN, Ran, spawn_blocking};
 
 /// An `mqadmin` command. Await it, so that servers and clients in the test's process keep running, or block in [`Self::run`].
@@ -24,6 +25,11 @@ impl Mqadmin {
         let mut process = Process::new(MQADMIN);
         process.env_remove("NAMESRV_ADDR");
         Self(process).args(args)
+    }
+
+    /// Like [`Self::new`], on a host of a net.
+    pub(crate) fn on(net: &Net, node: usize, line: &str) -> Self {
+        Self(net.process(node, MQADMIN)).args(line.split(' '))
     }
 
     pub(crate) fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {

@@ -79,7 +79,9 @@ impl ProcessCluster {
         let host = net.as_ref().map_or(Ipv4Addr::LOCALHOST, Net::host);
         let (namesrv, namesrv_addr) =
             start_namesrv_at((host, broker_port()).into(), folder.path(), java_opt, &[]);
-        let settings = settings.iter().map(|&text| text.to_owned()).collect();
+        // The test is the administrator.
+        let trusted = net.as_ref().map(|net| format!("trustedAddresses={},{}", net.host(), net.ipv6(254)));
+        let settings = trusted.into_iter().chain(settings.iter().map(|&text| text.to_owned())).collect();
         Self {
             replicas: Vec::new(),
             settings,

@@ -227,5 +227,5 @@ fn authentication(setup: Setup) -> String {
 }
 
 fn write(path: &str, text: &str) {
-    Disk::real().private().replace_without_backup(Path::new(path), text.as_bytes()).unwrap();
+    Disk::real().replace_without_backup(Path::new(path), text.as_bytes()).unwrap();
 }

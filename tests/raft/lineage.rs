@@ -229,25 +229,55 @@ async fn a_new_group_does_not_take_the_name_while_its_master_is_down() {
     assert_eq!(texts(&group.peer(owner).queue("T", 0).await), ["old"]);
 }
 
-/// Nothing tells this outage from a retired master, so the group is routed.
 #[tokio::test(flavor = "multi_thread")]
-async fn health_reports_a_group_that_first_started_while_the_owner_of_its_name_was_down() {
+async fn a_stranger_that_starts_while_the_owner_is_down_needs_claim_name_and_the_owner_does_not() {
     let _others = beside_others().await;
-    let mut group = RaftGroup::prepare(None, &STABLE_LEADER).await;
-    group.replicas.clear();
-    group.add_raft_replicas(0..1);
-    let owner = group.add_broker(8);
-    group.restart(owner).await;
-    group.peer(owner).send_texts("T", &["old"]).await;
-    group.routes_to(owner).await;
-    group.kill(owner);
-    wait("the outage", async || group.master().await.is_none().then_some(())).await;
-    group.restart(0).await;
-    group.routes_to(0).await;
-    let warning = format!("the name belonged to {}", group.address(owner));
-    for command in ["health", "doctor"] {
-        group.await_printed(command, &warning).await;
+    for (is_owner_raft, is_stranger_raft) in [(true, false), (false, true), (true, true), (false, false)] {
+        let mut group = RaftGroup::prepare(None, &["brokerClusterName=any"]).await;
+        group.replicas.clear();
+        for (id, is_raft) in [(0, is_owner_raft), (1, is_stranger_raft)] {
+            let replica = group.add_broker(id);
+            let peers = format!("dLegerPeers=n{id}-{}", group.replicas[replica].raft_address);
+            let raft = format!("enableDLegerCommitLog=true dLegerGroup={GROUP} dLegerSelfId=n{id} {peers}");
+            group.replicas[replica].settings.extend(raft.split(' ').filter(|_| is_raft).map(str::to_owned));
+        }
+        let (owner, stranger) = (0, 1);
+        group.restart(owner).await;
+        group.routes_to(owner).await;
+        group.peer(owner).send_texts("T", &["old"]).await;
+        group.kill(owner);
+        group.restart_namesrv();
+        group.restart(stranger).await;
+        group.await_printed("health", "claimName").await;
+        assert_eq!(group.peer(stranger).call(Outgoing::default().v2()).await.code, SERVICE_NOT_AVAILABLE);
+        assert_eq!(group.master().await, None);
+
+        group.restart(owner).await;
+        group.routes_to(owner).await;
+        group.peer(owner).send_texts("T", &["new"]).await;
+        assert_eq!(texts(&group.peer(owner).queue("T", 0).await), ["old", "new"]);
+        group.mqadmin(&format!("forgetGroup -g {GROUP}")).exits(1, "stop the group first");
+
+        group.terminate(owner).await;
+        group.mqadmin(&format!("claimName -b {}", group.address(stranger))).exits(0, "owns the name");
+        group.routes_to(stranger).await;
+        group.peer(stranger).send_texts("T", &["claimed"]).await;
     }
-    group.mqadmin(&format!("claimName -b {}", group.address(0))).exits(0, "owns the name");
-    assert!(!group.mqadmin("health").run().printed().contains(&warning));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_masters_that_start_at_once_only_one_serves() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::prepare(None, &[]).await;
+    let masters = [group.add_broker(8), group.add_broker(9)];
+    masters.iter().for_each(|master| group.spawn(*master));
+    let routed = wait("a master", async || group.master().await).await;
+    for master in masters {
+        let is_decided = async || {
+            (group.ended(master).is_some() || group.printed(master).contains("boot success")).then_some(())
+        };
+        wait("its start", is_decided).await;
+        let sent = group.peer(master).try_call(Outgoing::default().v2()).await;
+        assert_eq!(sent.is_ok_and(|response| response.code == 0), group.address(master) == routed);
+    }
 }

@@ -56,6 +56,7 @@ mod retries;
 mod roles;
 mod settings;
 mod shared_process;
+mod stable_routes;
 mod standby;
 pub(crate) mod tier;
 mod tier_recovery;

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+use quorate_requests::Protection;
 
 use super::{check_page, table_header, table_row};
 use crate::harness::TestCluster;
@@ -25,13 +26,13 @@ where a supported request behaves differently from Apache RocketMQ.
 
 For the last three entries, the server responds with code 3 (`REQUEST_CODE_NOT_SUPPORTED`) and a remark.
 
-The last column applies with [access control](../operate/security.md). A request needs all parts that a semicolon separates.
+Without authentication, [protected mode](access-control.md#protected-mode) decides from which addresses a broker accepts a request.
+Where anyone may create a subject, only a trusted address may change it. The last column applies with [access control](../operate/security.md). A request needs all parts that a semicolon separates.
 
 ";
 
 /// Requests that only the replicas of a Raft group serve.
-const RAFT_ONLY: [RangeInclusive<i32>; 5] =
-    [30001..=30006, 30050..=30056, 30072..=30072, 30076..=30076, 30100..=30100];
+const RAFT_ONLY: [RangeInclusive<i32>; 4] = [30001..=30006, 30050..=30056, 30076..=30076, 30100..=30100];
 
 /// Requests from the broker to its clients.
 const SENT_TO_CLIENTS: [i32; 5] = [39, 40, 220, 221, 326];
@@ -61,15 +62,27 @@ async fn each_request_is_served_or_refused_as_the_table_says() {
         assert!(RequestCode::try_from(*number).is_ok(), "{number} is not a request code");
     }
     let cluster = TestCluster::start().await;
-    let mut table = table_header(&["Code", "Request", "Broker", "Name server", "Permission"]);
+    let mut table =
+        table_header(&["Code", "Request", "Broker", "Name server", "Protected mode", "Permission"]);
     for code in RequestCode::ALL {
         let request = Command::request(*code);
         let broker = cluster.call(request.clone()).await;
         let namesrv = cluster.ask_namesrv(request).await;
         let [broker, namesrv] = entries(*code, &broker, &namesrv);
         let permission = permission(code.number()).unwrap_or_else(|| "-".into());
-        table +=
-            &table_row(&[&code.number().to_string(), &format!("`{code}`"), &broker, &namesrv, &permission]);
+        let protection = quorate_requests::lookup(*code).map_or("-", |served| match served.row.protection {
+            Protection::Open => "anyone",
+            Protection::Creation => "anyone, to create",
+            Protection::Protected => "trusted",
+        });
+        table += &table_row(&[
+            &code.number().to_string(),
+            &format!("`{code}`"),
+            &broker,
+            &namesrv,
+            protection,
+            &permission,
+        ]);
     }
     cluster.stop().await;
     check_page("request-codes.md", &format!("{INTRODUCTION}{table}"));

@@ -58,9 +58,9 @@ impl Stored {
         // Ids come from the network: nothing but letters and digits may name a file.
         let name: String = self.msg_id.chars().filter(char::is_ascii_alphanumeric).take(128).collect();
         let path = folder.join(name);
-        let file = disk.open(&path, true)?;
-        file.set_len(0)?;
-        file.write_all_at(&self.bytes, 0)?;
+        // Other users can write to the directory, and may have put a file or a link there.
+        disk.remove(&path)?;
+        disk.create_new(&path)?.write_all_at(&self.bytes, 0)?;
         Ok(path)
     }
 

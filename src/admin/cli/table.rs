@@ -112,8 +112,10 @@ commands! {
         joinGroup => join_group::JoinGroup::run,
         /// Move a Raft group to its standbys, or start a new group from one replica after a disaster
         promoteStandby => standby::PromoteStandby::run,
-        /// Make a Raft group the owner of its brokerName, in place of every other group of that name
+        /// Make a Raft group or a master the owner of its brokerName, in place of every other group of that name
         claimName => claim::ClaimName::run,
+        /// Make the name servers forget a retired group, so that its name is free
+        forgetGroup => claim::ForgetGroup::run,
     }
     "Broker group commands" {
         /// Move a running Apache RocketMQ or Quorate broker into a Raft group, with its messages, offsets and clients

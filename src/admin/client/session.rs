@@ -39,6 +39,11 @@ impl Session {
         self.with_security(ClientSecurity { credentials: Some(credentials), ..self.security.clone() })
     }
 
+    /// Returns this session for the requests of a remote user, whose address protected mode then judges too.
+    pub(crate) fn relaying_for(&self, user: std::net::IpAddr) -> Self {
+        Self { client: self.client.relaying_for(user), ..self.clone() }
+    }
+
     /// Returns the credentials and TLS settings, for clients with their own connections.
     pub fn security(&self) -> &ClientSecurity {
         &self.security

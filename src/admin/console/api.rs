@@ -1,6 +1,6 @@
 //! Serves the routes of the JSON API, and the session cookie.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,15 +89,21 @@ pub(super) fn router(
         .with_state(Arc::new(api))
 }
 
+/// An unknown address is not trusted.
+fn address_of(request: &Request) -> IpAddr {
+    request.extensions().get::<SocketAddr>().map_or(IpAddr::from([0; 4]), |peer| peer.ip().to_canonical())
+}
+
 async fn query(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
+    let address = address_of(&request);
     let (headers, input) = (request.headers().clone(), Input::Query(request.uri().clone()));
     let identity = api.identify(headers).await?;
     let journal = api.journal.clone();
-    api.run(move || execute(identity, journal, route, input)).await.map(Json)
+    api.run(move || execute((identity, address), journal, route, input)).await.map(Json)
 }
 
 async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
-    let headers = request.headers().clone();
+    let (headers, address) = (request.headers().clone(), address_of(&request));
     let identity = api.identify(headers).await?;
     let input = Input::Body(json_body(request).await?);
     if api.is_read_only {
@@ -107,7 +113,7 @@ async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
         ));
     }
     let work = move || async move {
-        let result = execute(Arc::clone(&identity), None, route, input).await;
+        let result = execute((Arc::clone(&identity), address), None, route, input).await;
         let user = identity.user.as_deref().unwrap_or("");
         info!(?user, path = route.path, ok = result.is_ok(), "console action");
         // A failed action may have been applied in part.
@@ -120,12 +126,12 @@ async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
 }
 
 async fn execute(
-    identity: Arc<Identity>,
+    (identity, address): (Arc<Identity>, IpAddr),
     journal: Option<Arc<Journal>>,
     route: &'static Route,
     input: Input,
 ) -> Result<Value> {
-    let mut call = Call { identity, journal, warnings: Vec::new() };
+    let mut call = Call { identity, address, journal, warnings: Vec::new() };
     let mut response = (route.operation)(&mut call, input).await?;
     if let Some(fields) = response.as_object_mut() {
         fields.insert("warnings".into(), call.warnings.into());

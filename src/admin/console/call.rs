@@ -1,6 +1,7 @@
 //! What an API operation works with: the caller's identity, and the warnings that its response will carry.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -17,6 +18,8 @@ use crate::client::{Problems, Session};
 
 pub(super) struct Call {
     pub(super) identity: Arc<Identity>,
+    /// Of the browser.
+    pub(super) address: IpAddr,
     /// Present in the queries of `quorate up --chaos`.
     pub(super) journal: Option<Arc<Journal>>,
     /// Failures that make the response incomplete.
@@ -35,7 +38,11 @@ pub(super) struct Responses<T> {
 
 impl Call {
     pub(super) fn session(&self) -> Session {
-        self.identity.session.clone()
+        match self.identity.user.is_some() || self.address.is_loopback() {
+            true => self.identity.session.clone(),
+            // The servers may trust the console's address, and must not therefore trust its visitors.
+            false => self.identity.session.relaying_for(self.address),
+        }
     }
 
     /// Returns the response to an action that the brokers at the addresses `done` have accepted.

@@ -28,7 +28,6 @@ pub struct Disk {
     faults: Option<Arc<Faults>>,
     spares: Option<Arc<Spares>>,
     threads: Threads,
-    is_private: bool,
     is_dry_run: bool,
 }
 
@@ -120,18 +119,13 @@ impl Disk {
     /// Creates the spare files that are missing, as far as there is space.
     pub fn refill_spares(&self) {
         if let Some(spares) = &self.spares {
-            let _ = spares.refill(if self.is_private { OWNER_ONLY } else { 0o666 });
+            let _ = spares.refill(OWNER_ONLY);
         }
     }
 
     /// Returns the threads for what blocks on the disk.
     pub fn threads(&self) -> &Threads {
         &self.threads
-    }
-
-    /// Returns a disk on which only the owner can read the files that are opened for writing.
-    pub fn private(self) -> Self {
-        Self { is_private: true, ..self }
     }
 
     /// Removes the access of others from the existing files below a directory.
@@ -146,7 +140,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Opens a file for reading and writing; makes it if `create`. Never truncates.
+    /// Opens a file for reading and writing; makes it if `create`. Never truncates. Only its owner can access it afterwards.
     pub fn open(&self, path: &Path, create: bool) -> io::Result<File> {
         self.one_more_file()?;
         if let Some(faults) = &self.faults
@@ -173,11 +167,8 @@ impl Disk {
             return Err(ErrorKind::ReadOnlyFilesystem.into());
         }
         let open = || {
-            if self.is_private {
-                restrict(path);
-                options.mode(OWNER_ONLY);
-            }
-            options.open(path)
+            restrict(path);
+            options.mode(OWNER_ONLY).open(path)
         };
         drawing_on(self.spares.as_deref(), Some(path), open).map_err(|error| explain_access(path, error))
     }
@@ -191,6 +182,13 @@ impl Disk {
         }
         let file = OpenOptions::new().append(true).create(true).mode(OWNER_ONLY).open(path);
         file.map_err(|error| explain_access(path, error))?.write_all(content)
+    }
+
+    /// Creates a file. Fails if anything has its name, including a link.
+    pub fn create_new(&self, path: &Path) -> io::Result<File> {
+        let file = OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(path);
+        let file = file.map_err(|error| explain_access(path, error))?;
+        Ok(File { file, path: path.to_owned(), faults: None, spares: None })
     }
 
     /// Opens a file for reading only, so that nothing about it can change.
@@ -212,9 +210,7 @@ impl Disk {
     /// renames, and syncs the folder. Blocks on two fsyncs.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let temporary = with_suffix(path, ".tmp");
-        // A private file stays private.
-        let disk = Self { is_private: self.is_private || is_shared(path) == Some(false), ..self.clone() };
-        let file = disk.open(&temporary, true)?;
+        let file = self.open(&temporary, true)?;
         file.set_len(0)?;
         file.write_all_at(content, 0)?;
         file.sync_all()?;
@@ -223,7 +219,7 @@ impl Disk {
             Ok(old) if old != content => {
                 let backup = with_suffix(path, ".bak");
                 let file =
-                    disk.open_with(OpenOptions::new().write(true).create(true).truncate(true), &backup)?;
+                    self.open_with(OpenOptions::new().write(true).create(true).truncate(true), &backup)?;
                 drawing_on(self.spares.as_deref(), None, || file.write_all_at(&old, 0))?;
             }
             Ok(_) => {}
@@ -639,14 +635,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Returns whether others have access to a regular file.
-fn is_shared(path: &Path) -> Option<bool> {
-    let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
-    Some(metadata.permissions().mode() & 0o077 != 0)
-}
-
 fn restrict(path: &Path) {
-    if is_shared(path) == Some(true) {
+    if path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o077 != 0) {
         // This fails if another user owns the file or the file system has no modes. Its administrator decides then.
         let _ = fs::set_permissions(path, fs::Permissions::from_mode(OWNER_ONLY));
     }
@@ -673,25 +663,9 @@ mod tests {
     }
 
     #[test]
-    fn an_ordinary_disk_changes_no_mode_and_keeps_a_private_file_private() {
+    fn only_the_owner_can_read_new_files_backups_and_reopened_files() {
         let folder = tempfile::tempdir().unwrap();
         let (disk, path) = (Disk::real(), |name: &str| folder.path().join(name));
-        let mode = |name| path(name).metadata().unwrap().permissions().mode() & 0o777;
-        for (name, mode) in [("shared", 0o644), ("private", 0o600)] {
-            disk.open(&path(name), true).unwrap();
-            fs::set_permissions(path(name), fs::Permissions::from_mode(mode)).unwrap();
-        }
-        disk.open(&path("shared"), false).unwrap();
-        disk.replace(&path("private"), b"secret").unwrap();
-        assert_eq!(["shared", "private", "private.bak"].map(mode), [0o644, 0o600, 0o600]);
-        disk.restrict_files(folder.path()).unwrap();
-        assert_eq!(mode("shared"), 0o600);
-    }
-
-    #[test]
-    fn on_a_private_disk_only_the_owner_can_read_new_files_backups_and_reopened_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let (disk, path) = (Disk::real().private(), |name: &str| folder.path().join(name));
         for name in ["old", "replaced", "replaced.bak", "replaced.tmp"] {
             disk.open(&path(name), true).unwrap();
             fs::set_permissions(path(name), fs::Permissions::from_mode(0o644)).unwrap();

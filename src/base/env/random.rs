@@ -14,6 +14,13 @@ impl Random {
         Self(Mutex::new(fastrand::Rng::new()))
     }
 
+    /// Returns a number that nobody can guess.
+    pub fn secret() -> std::io::Result<u128> {
+        let mut bytes = [0; 16];
+        getrandom::fill(&mut bytes).map_err(std::io::Error::other)?;
+        Ok(u128::from_le_bytes(bytes))
+    }
+
     /// Returns any number of 128 bits.
     pub fn next_u128(&self) -> u128 {
         lock(&self.0).u128(..)

@@ -22,6 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
 use super::forward::Forward;
 use super::name_servers;
+use super::route_cache::RouteCache;
 use crate::context::Context;
 use crate::error::Error;
 
@@ -99,11 +100,16 @@ impl RemoteGroups {
     }
 
     /// Returns a group once its leader is known. Fails at `deadline`.
-    pub(crate) async fn get(&self, name: &str, deadline: Instant) -> Result<Arc<RemoteGroup>, Error> {
+    pub(crate) async fn get(
+        &self,
+        name: &str,
+        routes: &RouteCache,
+        deadline: Instant,
+    ) -> Result<Arc<RemoteGroup>, Error> {
         let known = lock(&self.table).groups.get(name).cloned();
         let group = match known {
             Some(group) => group,
-            None => self.track(name).await?,
+            None => self.track(name, routes).await?,
         };
         lock(&group.view).used = Instant::now();
         let mut role = group.role.subscribe();
@@ -155,14 +161,17 @@ impl RemoteGroups {
         self.client.close().await;
     }
 
-    async fn track(&self, name: &str) -> Result<Arc<RemoteGroup>, Error> {
+    async fn track(&self, name: &str, routes: &RouteCache) -> Result<Arc<RemoteGroup>, Error> {
         let unreachable = || {
             Error::Unavailable(format!("cannot find the broker group {name:?}: no name server is reachable"))
         };
-        let members = name_servers::of(&self.client, &self.context.config())
-            .members(name)
-            .await
-            .ok_or_else(unreachable)?;
+        let members = match routes.members_in_outage(name) {
+            Some(members) => members,
+            None => name_servers::of(&self.client, &self.context.config())
+                .members(name)
+                .await
+                .ok_or_else(unreachable)?,
+        };
         if members.is_empty() {
             return Err(Error::Unavailable(format!(
                 "no broker group {name:?} is registered at the name servers"

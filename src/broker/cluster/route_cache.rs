@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_base::env::{lock, subtask};
+use quorate_base::env::{lock, subtask, tick};
 use quorate_base::message::java_hash;
-use quorate_base::model::{Perm, Topic, TopicConfig};
+use quorate_base::model::{Perm, Topic, TopicConfig, system_topic};
 use quorate_client::{Lookup, Peer, request};
 use quorate_protocol::remoting::Client;
 use quorate_protocol::remoting::body::TopicRouteData;
@@ -30,6 +30,11 @@ const EXPIRE_AFTER: Duration = Duration::from_secs(30);
 const ROUTES_MAX: usize = 10_000;
 /// The timeout for a topic's configuration in another group.
 const CONFIG_TIMEOUT: Duration = Duration::from_millis(500);
+
+const FALLBACK_TICK: Duration = Duration::from_secs(1);
+const FALLBACKS_PER_TICK: usize = 20;
+/// The pause between two rounds of fallback lookups doubles up to this.
+const FALLBACK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The queues of a topic in all groups.
 #[derive(Debug)]
@@ -115,6 +120,10 @@ pub(crate) struct RouteCache {
     /// Calls the name servers and the members of other groups.
     client: Client,
     routes: Mutex<HashMap<Topic, Arc<Route>>>,
+    /// The routes of this broker's own topics, for when no name server responds. A new leader may not have used them before.
+    fallbacks: Mutex<HashMap<Topic, Arc<Route>>>,
+    /// No name server has responded to the last lookup.
+    is_unanswered: AtomicBool,
     /// `None` after shutdown.
     refreshes: Mutex<Option<JoinSet<()>>>,
 }
@@ -122,7 +131,8 @@ pub(crate) struct RouteCache {
 impl RouteCache {
     pub(crate) fn new(context: Arc<Context>) -> Self {
         let refreshes = Mutex::new(Some(JoinSet::new()));
-        Self { client: context.outgoing.client(), context, routes: Mutex::default(), refreshes }
+        let (routes, fallbacks, is_unanswered) = Default::default();
+        Self { client: context.outgoing.client(), context, routes, fallbacks, is_unanswered, refreshes }
     }
 
     /// Returns a recent route. Waits for the name servers only if the topic was not used lately.
@@ -147,9 +157,16 @@ impl RouteCache {
     pub(crate) async fn refresh(&self, topic: &Topic) -> Result<Arc<Route>, Error> {
         let config = self.context.config();
         let lookup = name_servers::route(&self.client, &self.context, topic).await;
-        let (cached, own) =
+        let (mut cached, own) =
             (lock(&self.routes).get(topic).cloned(), self.context.metadata.topics().get(topic));
-        let is_partial = !matches!(lookup, Lookup::Found(_) | Lookup::TopicNotExist)
+        let is_unanswered = !matches!(lookup, Lookup::Found(_) | Lookup::TopicNotExist);
+        self.is_unanswered.store(is_unanswered, Ordering::Relaxed);
+        if let Some(fallback) = lock(&self.fallbacks).get(topic).filter(|_| is_unanswered && own.is_some())
+            && cached.as_ref().is_none_or(|cached| cached.is_partial || cached.queried < fallback.queried)
+        {
+            cached = Some(Arc::clone(fallback));
+        }
+        let is_partial = is_unanswered
             && cached.as_ref().is_none_or(|cached| cached.is_partial)
             && !name_servers::addresses(&config).is_empty();
         let groups = match (lookup, &cached, &own) {
@@ -189,6 +206,58 @@ impl RouteCache {
         }
         routes.insert(topic.clone(), Arc::clone(&route));
         Ok(route)
+    }
+
+    /// Returns the last known members of a group, if the name servers do not respond.
+    pub(crate) fn members_in_outage(&self, name: &str) -> Option<BTreeMap<i64, String>> {
+        let routes = self.is_unanswered.load(Ordering::Relaxed).then(|| lock(&self.routes))?;
+        let groups =
+            routes.values().flat_map(|route| route.groups.iter().map(|group| (route.queried, group)));
+        let known = groups.filter(|(_, group)| group.name == name && !group.addresses.is_empty());
+        known.max_by_key(|(queried, _)| *queried).map(|(_, group)| group.addresses.clone())
+    }
+
+    /// Looks up the routes of the own topics in the background. Other groups usually get a topic within moments, so the lookups are
+    /// frequent after a change.
+    pub(crate) async fn keep_fallbacks(self: Arc<Self>) {
+        let topics = self.context.metadata.topics();
+        let ordered = |configs: Vec<Arc<TopicConfig>>| {
+            let may_be_ordered = |config: &Arc<TopicConfig>| {
+                let (topic, kind) = (&config.topic_name, config.attributes.get(attributes::MESSAGE_TYPE));
+                !(system_topic::is_system(topic.as_str()) || topic.is_retry() || topic.is_dlq())
+                    && kind.is_none_or(|kind| !matches!(kind.as_str(), "NORMAL" | "DELAY" | "TRANSACTION"))
+            };
+            configs.into_iter().filter(may_be_ordered).map(|config| config.topic_name.clone())
+        };
+        let (mut due, mut revision) = (Vec::new(), topics.revision());
+        let (mut pause, mut next_round) = (FALLBACK_TICK, Instant::now());
+        loop {
+            tick(FALLBACK_TICK).await;
+            let known = std::mem::replace(&mut revision, topics.revision());
+            if known != revision {
+                due.extend(ordered(topics.put_since(known).unwrap_or_default()));
+                due.drain(..due.len().saturating_sub(2 * topics.count()));
+                (pause, next_round) = (FALLBACK_TICK, Instant::now());
+            }
+            if due.is_empty() && Instant::now() >= next_round {
+                due.extend(ordered(topics.all()));
+                lock(&self.fallbacks).retain(|topic, _| topics.get(topic).is_some());
+                (pause, next_round) = ((2 * pause).min(FALLBACK_INTERVAL_MAX), Instant::now() + pause);
+            }
+            for _ in 0..FALLBACKS_PER_TICK {
+                let Some(topic) = due.pop() else { break };
+                match name_servers::route(&self.client, &self.context, &topic).await {
+                    Lookup::Found(route) => {
+                        drop(lock(&self.fallbacks).insert(topic, Arc::new(Route::new(groups_of(route)))))
+                    }
+                    Lookup::TopicNotExist => {}
+                    _ => {
+                        due.push(topic);
+                        break;
+                    }
+                }
+            }
+        }
     }
 
     /// Stops refreshing and closes all connections.

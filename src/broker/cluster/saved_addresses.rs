@@ -70,12 +70,7 @@ fn names(context: &Context) -> BTreeSet<String> {
     let config = context.config();
     let mut addresses = name_servers::addresses(&config);
     addresses.insert(net::join(&config.broker_ip1, 0));
-    if let Some(status) = context.replication.status() {
-        addresses.extend(config.raft_peers().into_iter().map(|peer| peer.address));
-        for member in status.members {
-            addresses.extend(member.client_address.into_iter().chain([member.raft_address]));
-        }
-    }
+    addresses.extend(context.member_addresses());
     let hosts = addresses.iter().filter_map(|address| Some(net::split(address).ok()?.0));
     hosts.filter(|host| host.parse::<IpAddr>().is_err()).map(str::to_owned).collect()
 }

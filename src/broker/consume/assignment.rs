@@ -20,6 +20,7 @@ use quorate_protocol::remoting::body::{
 use tokio::time::Instant;
 use tracing::info;
 
+use crate::caller::Caller;
 use crate::clients::consumer_list::members;
 use crate::clients::registry::Clients;
 use crate::cluster::name_servers;
@@ -63,6 +64,7 @@ pub(crate) fn query(
 /// Sets whether a group consumes a topic by pull or by POP.
 pub(crate) fn set_mode(
     context: &Arc<Context>,
+    caller: &Caller,
     mode: SetMessageRequestModeRequestBody,
 ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
     if mode.topic.is_retry() {
@@ -75,7 +77,15 @@ pub(crate) fn set_mode(
     limits::GROUP_NAME.check_len(mode.consumer_group.as_str())?;
     context.topic(&mode.topic)?;
     let modes = context.metadata.request_modes();
-    let added = usize::from(modes.get(&mode.topic, &mode.consumer_group).is_none());
+    let known = modes.get(&mode.topic, &mode.consumer_group);
+    if known
+        .as_ref()
+        .is_some_and(|known| (known.mode, known.pop_share_queue_num) != (mode.mode, mode.pop_share_queue_num))
+    {
+        caller
+            .check_trusted(format_args!("a change of the request mode of group {}", mode.consumer_group))?;
+    }
+    let added = usize::from(known.is_none());
     limits::Table::RequestModes.limit().check_added(modes.count(), added).map_err(Error::full)?;
     let context = Arc::clone(context);
     Ok(async move {

@@ -1,6 +1,7 @@
 //! Handles to the configuration, the metadata, the log and the clock.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quorate_base::env::{Clock, Disk, Random, read_lock, write_lock};
 use quorate_base::model::FeatureLevel;
 use quorate_config::{BrokerConfig, Loaded};
 use quorate_metadata::{Metadata, MetadataCommand};
+use quorate_protocol::net::Trust;
 use quorate_protocol::remoting::ClientSecurity;
 use quorate_remote::archive::{ArchiveSettings, Archiver};
 use quorate_remote::tier::{Tier, TierSettings};
@@ -38,6 +40,10 @@ pub(crate) struct Context {
     /// Decides who may do what.
     pub(crate) access: AccessControl,
     pub(crate) audit: AuditLog,
+    /// Shared with the Raft port.
+    pub(super) trust: Arc<Trust>,
+    /// The addresses of the group that the name servers have listed. They stay trusted during an outage of the name servers.
+    pub(super) registered: tokio::sync::Mutex<BTreeSet<IpAddr>>,
     /// Enforces quotas and cold-read thresholds.
     pub(crate) throttle: Throttle,
     pub(crate) replication: Replication,
@@ -87,6 +93,8 @@ impl Context {
             follower_id: follower_id(&config),
             audit: AuditLog::new(&config.audit_log_path, access.is_audit_only(), &disk, &clock),
             access: access.with_users(metadata.users().clone()),
+            trust: Arc::default(),
+            registered: tokio::sync::Mutex::default(),
             copies: CopyBudget::default(),
             metadata,
             role: replication.role(),
@@ -115,6 +123,15 @@ impl Context {
         Self { outgoing, ..self }
     }
 
+    pub(crate) fn with_trust(self, trust: Arc<Trust>) -> Self {
+        Self { trust, ..self }
+    }
+
+    pub(crate) fn with_store_key(mut self, key: Option<String>) -> Self {
+        self.ownership.store_key = key;
+        self
+    }
+
     pub(crate) fn with_archive(mut self, settings: Option<ArchiveSettings>) -> Self {
         self.locations.archive = settings.as_ref().map(ArchiveSettings::probe);
         self.locations.archiver = settings.map(|settings| Archiver::new(settings, self.clock.clone()));
@@ -138,6 +155,7 @@ impl Context {
 
     pub(crate) fn set_config(&self, config: Loaded<BrokerConfig>) {
         self.throttle.configure(&config);
+        self.trust.update(&config.trusted_addresses);
         self.metadata.history().set_tier_level(config.effective_tier_level());
         self.time().set_step_hold(Duration::from_millis(config.clock_step_hold_ms));
         *write_lock(&self.config) = Arc::new(config);

@@ -29,6 +29,7 @@ pub(crate) mod role;
 pub(crate) mod standing;
 pub(crate) mod store_config;
 mod topics;
+mod trust;
 pub(crate) mod verdict;
 
 pub(crate) use addresses::peer_address;

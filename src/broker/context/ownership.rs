@@ -1,8 +1,11 @@
 //! Collects the facts by which `standing.rs` decides what a group may do.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::model::lineage::Exclusion;
+use quorate_client::Request;
+use quorate_protocol::remoting::header::{SECURED, STORE_KEY};
 
 use super::handles::Context;
 use super::standing::{Act, Objection, Standing, objection};
@@ -51,6 +54,18 @@ impl Context {
             is_fenced: act == Act::Route && self.is_fenced_source(),
         };
         objection(standing, act)
+    }
+
+    /// Adds what lets a name server recognize this broker.
+    pub(crate) fn introduce<R>(&self, request: Request<R>) -> Request<R> {
+        let Some(key) = &self.ownership.store_key else { return request };
+        request.with_field(STORE_KEY, key).with_field(SECURED, &self.access.is_enforced().to_string())
+    }
+
+    /// Makes the next registration a full one, and starts it now.
+    pub(crate) fn register_again(&self) {
+        self.migrating.registrations.fetch_add(1, Ordering::Relaxed);
+        self.announcer.topics_changed();
     }
 
     pub(crate) fn may(&self, act: Act) -> bool {

@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_base::model::lineage::{Exclusion, Lineage, Purpose};
 use quorate_base::model::migration::{Migration, Phase};
 
-/// What a replica knows about its group. A broker without Raft has a verdict, no exclusion and no migration.
+/// What a replica knows about its group. A broker without Raft has a verdict and no migration.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Standing<'a> {
     pub(super) is_in_group: bool,
@@ -74,8 +74,8 @@ pub(super) fn objection(standing: Standing<'_>, act: Act) -> Option<Objection> {
     };
     match act {
         // Name servers would route to it whenever the group that has replaced it has no leader.
-        Act::Route if !is_in_group => is_fenced.then_some(Objection::Fenced),
-        Act::Delete if !is_in_group => None,
+        Act::Route if !is_in_group => is_fenced.then_some(Objection::Fenced).or_else(excluded),
+        Act::Delete if !is_in_group => excluded(),
         Act::Route => {
             let relays = migration.phase.is_relaying() && !has_inherited_migration;
             let restored =

@@ -16,6 +16,8 @@ pub(crate) struct Verdict {
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
     pub(crate) verdict: watch::Sender<Option<Verdict>>,
+    /// The secret by which name servers recognize this store. Absent if it could not be saved.
+    pub(crate) store_key: Option<String>,
     /// The last survey may have missed an owner, so the first registration waits for the next one.
     pub(crate) is_unsure: AtomicBool,
     /// Requests a survey.

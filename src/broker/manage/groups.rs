@@ -32,6 +32,11 @@ pub(crate) fn update(
     let new = wanted.iter().filter(|config| context.metadata.groups().get(&config.group_name).is_none());
     let admitted = admit_groups(context, new.count())?;
     let wanted = wanted.into_iter().map(|config| check(context, config)).collect::<Result<Vec<_>, _>>()?;
+    for config in &wanted {
+        if context.metadata.groups().get(&config.group_name).is_some_and(|known| *known != *config) {
+            caller.check_trusted(format_args!("a change of the existing group {}", config.group_name))?;
+        }
+    }
     let permit = context.replication.permit()?;
     let mut changes = Vec::with_capacity(wanted.len());
     for config in wanted {

@@ -42,7 +42,11 @@ pub(crate) async fn update(
         context.check_may_create(&topic)?;
     }
     if let Some(known) = &known {
+        topics::check_trusted(&caller, known, &config)?;
         queue_removal::check(&context, known, &config)?;
+        if current.is_none() || force {
+            caller.check_trusted(format_args!("a new mapping for the existing topic {topic}"))?;
+        }
         if current.is_none() {
             check_conversion(&context, &mapping)?;
         }

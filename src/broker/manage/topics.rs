@@ -65,7 +65,10 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
     let known =
         |config: &TopicConfig| Some((context.metadata.topics().get(&config.topic_name)?, config.clone()));
     let updates: Vec<_> = wanted.iter().filter_map(known).collect();
-    updates.iter().try_for_each(|(before, after)| queue_removal::check(context, before, after))?;
+    for (before, after) in &updates {
+        check_trusted(&caller, before, after)?;
+        queue_removal::check(context, before, after)?;
+    }
     let mut changes = Vec::new();
     for config in wanted {
         let known = context.metadata.topics().get(&config.topic_name);
@@ -94,6 +97,19 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
         return Err(error);
     }
     Ok(())
+}
+
+/// Applications declare their topics at each start, so protected mode lets anyone repeat a creation, also with more queues.
+pub(super) fn check_trusted(caller: &Caller, before: &TopicConfig, after: &TopicConfig) -> Result<(), Error> {
+    let grown = TopicConfig {
+        read_queue_nums: before.read_queue_nums.max(after.read_queue_nums),
+        write_queue_nums: before.write_queue_nums.max(after.write_queue_nums),
+        ..before.clone()
+    };
+    if grown == *after {
+        return Ok(());
+    }
+    caller.check_trusted(format_args!("a change of the existing topic {}", after.topic_name))
 }
 
 /// Deletes topics with their messages, offsets, statistics and POP retry topics. All names are validated first.

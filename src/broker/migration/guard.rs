@@ -11,7 +11,7 @@ use quorate_protocol::remoting::header::MigrationAction;
 use tracing::warn;
 
 use super::calls::members::{Members, security};
-use super::calls::routes::{Routes, register_again};
+use super::calls::routes::Routes;
 use super::requests::act;
 use super::source_settings::{self, is_fenced};
 use crate::context::Context;
@@ -68,7 +68,7 @@ async fn round(
     let running = members.addresses();
     let before = context.migration_progress().running_sources.replace(running.clone());
     if updated? || before.as_ref() != Some(&running) {
-        register_again(context);
+        context.register_again();
     }
     if running.is_empty()
         && context.clock.now_ms() > migration.cut_ms.saturating_add(GUARD_MS)

@@ -48,8 +48,20 @@ impl Observations {
         let is_replaced =
             |rival: &Rival| is_replacement && rival.claim.as_ref().is_some_and(|claim| own.supersedes(claim));
         let rivals = Vec::from_iter(survey.rivals.iter().filter(|rival| !is_replaced(rival)));
+        // An operator has given up the owner's messages by restoring its backup, or by promoting one of its replicas.
+        let latest = Claim { epoch: i64::MAX, ..own.clone() };
+        let is_continued = |incarnation: &String| {
+            let known = survey.successors.iter().find(|claim| claim.incarnation == *incarnation);
+            latest.supersedes(known.unwrap_or(&Claim::plain(incarnation)))
+        };
+        let strangers =
+            survey.remembered.iter().filter(|owner| !owner.incarnation.as_ref().is_some_and(is_continued));
+        let mut owners = BTreeSet::from_iter(strangers.map(|owner| owner.address.clone()));
+        owners.extend(rivals.iter().map(|rival| rival.address.clone()));
         let is_informed = survey.uptime.is_some() || survey.name_servers.is_empty();
-        let is_vacant = is_informed && rivals.is_empty() && !survey.has_silent_broker;
+        let is_vacant = is_informed
+            && (owners.is_empty() || (lineage.purpose == Purpose::Copy && rivals.is_empty()))
+            && !survey.has_silent_broker;
         self.vacant_since = self.vacant_since.or(Some(Instant::now())).filter(|_| is_vacant);
         let vacant_for = self.vacant_since.map(|since| since.elapsed());
         self.was_routed |= survey.is_routed && lineage.exclusion.is_none();
@@ -63,8 +75,7 @@ impl Observations {
                 Some(leader) if leader.claim.is_some() && self.can_commit => {
                     return excluded(Exclusion::Taken(leader.address.clone()));
                 }
-                _ if !rivals.is_empty() => {
-                    let owners = BTreeSet::from_iter(rivals.iter().map(|rival| rival.address.clone()));
+                _ if !owners.is_empty() => {
                     return match &lineage.exclusion {
                         Some(Exclusion::Waiting(known)) if known.is_superset(&owners) => lineage.clone(),
                         _ => excluded(Exclusion::Waiting(owners)),
@@ -83,7 +94,6 @@ impl Observations {
         if lineage.is_admitted() || !is_certain || !may_register {
             return Lineage { exclusion: None, ..lineage.clone() };
         }
-        let latest = Claim { epoch: i64::MAX, ..own };
         let related =
             Vec::from_iter(survey.successors.iter().filter(|claim| latest.supersedes(claim)).cloned());
         Lineage { admitted_at: Some(survey.name_servers.clone()), ..lineage.superseding(&related, now_ms) }
@@ -93,6 +103,7 @@ impl Observations {
 #[cfg(test)]
 mod tests {
     use quorate_base::model::lineage::Parent;
+    use quorate_protocol::remoting::body::NameOwner;
 
     use super::*;
 
@@ -134,6 +145,33 @@ mod tests {
         for drill in [decide(&lineage, &vacant("own")), lineage] {
             let copy = decide(&drill, &owned());
             assert_eq!(decide(&copy, &vacant("prod")).exclusion, Some(Exclusion::Copy("a".into())));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_group_that_continues_a_remembered_owner_takes_its_name() {
+        let remembering = |incarnation: Option<&str>| {
+            let owner = NameOwner {
+                address: "a".into(),
+                incarnation: incarnation.map(Into::into),
+                ..NameOwner::default()
+            };
+            NameOwners { remembered: vec![owner], ..vacant("prod") }
+        };
+        for (lineage, owner, is_excluded) in [
+            (Lineage::default(), Some("old"), true),
+            (Lineage::default(), None, true),
+            (restored(Purpose::Replace), Some("old"), false),
+            (restored(Purpose::Undeclared), Some("old"), false),
+            (restored(Purpose::Replace), Some("unrelated"), true),
+            (restored(Purpose::Undeclared), None, true),
+        ] {
+            let (mut seen, mut lineage) = (Observations::default(), lineage);
+            for _ in 0..3 {
+                lineage = seen.decide("new", &lineage, &remembering(owner), 0);
+                tokio::time::advance(2 * VACANCY).await;
+            }
+            assert_eq!(lineage.exclusion.is_some(), is_excluded, "{lineage:?} after {owner:?}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Announces the group's claim, and finds the other brokers that use its name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use quorate_base::env::lock;
 use quorate_base::model::lineage::{Claim, Exclusion, Purpose};
 use quorate_base::model::migration::Phase;
 use quorate_client::{Error, Peer, Standing, request};
-use quorate_protocol::remoting::body::{Claimant, NameClaims};
+use quorate_protocol::remoting::body::{Claimant, NameClaims, NameOwner};
 use quorate_protocol::remoting::{CallError, Client};
 use quorate_replication::Role;
 
@@ -17,6 +18,10 @@ use crate::cluster::name_servers;
 use crate::context::{Context, peer_address};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The resolver returns the last known addresses sooner. A name that has never resolved must not delay the verdict.
+const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
+/// A name server counts as restarted for this long.
+const RESTARTED: Duration = Duration::from_secs(10);
 
 /// A running broker outside the group that uses its name.
 #[derive(Debug, Clone)]
@@ -43,6 +48,8 @@ pub(super) struct NameOwners {
     pub(super) could_displace: bool,
     pub(super) rivals: Vec<Rival>,
     pub(super) successors: Vec<Claim>,
+    /// The groups to which name servers say that the name belongs. They may be down.
+    pub(super) remembered: Vec<NameOwner>,
 }
 
 enum Probed {
@@ -61,9 +68,10 @@ impl NameOwners {
     pub(super) async fn take(context: &Context, client: &Client, watched: Duration) -> Self {
         let (config, incarnation) = (context.config(), context.metadata.group_incarnation());
         let mut survey = Self { name_servers: name_servers::addresses(&config), ..Self::default() };
-        let mut calls = Vec::new();
+        let (peers, mut calls) = (peers(context).await, Vec::new());
         for name in &survey.name_servers {
-            calls.push(exchange_with_all(context, client, name.clone()));
+            let own = Claimant { peers: peers.clone(), ..claimant(context, Some(name)) };
+            calls.push(announce(context, client, name.clone(), own));
         }
         let responses = Vec::from_iter(join_all(calls).await.into_iter().flatten());
         survey.successors.extend(lock(&context.ownership.announced).clone());
@@ -93,6 +101,17 @@ impl NameOwners {
         }
         // The source of a migration is no rival: it serves until the cut, and is fenced from then on.
         let has_source = context.migration().phase != Phase::None && context.owns(&context.migration());
+        let claims = Vec::from_iter(responses.iter().map(|(_, claims)| claims));
+        register_if_forgotten(context, &claims);
+        // A name server that has missed a replacement does not outweigh one that knows this group as the owner.
+        if !claims
+            .iter()
+            .filter_map(|it| it.owner.as_ref())
+            .any(|owner| owner.incarnation.is_some() && owner.incarnation == incarnation)
+        {
+            let others = claims.iter().filter(|it| it.conflict.is_some()).filter_map(|it| it.owner.clone());
+            survey.remembered.extend(others.filter(|owner| owner.incarnation.is_some() || !has_source));
+        }
         let mut probes = Vec::new();
         for (address, listing) in &listed {
             probes.push(probe(context, client, address, *listing, watched));
@@ -132,22 +151,52 @@ impl NameOwners {
     }
 }
 
-fn claimant(context: &Context, name_server: Option<&str>) -> Claimant {
+/// A name server whose host has restarted has closed no connection, and lookups wait only briefly for this broker.
+pub(super) fn register_if_forgotten(context: &Context, responses: &[&NameClaims]) {
+    let Some(registered) = context.first_registration.get() else { return };
+    let own = context.addresses.routed();
+    let has_forgotten = |claims: &&NameClaims| {
+        let uptime = Duration::from_millis(claims.uptime_ms);
+        !uptime.is_zero() && uptime < registered.elapsed().min(RESTARTED) && !claims.routed.contains(&own)
+    };
+    if responses.iter().any(has_forgotten) {
+        context.register_again();
+    }
+}
+
+/// Returns the IP addresses of a leader's members.
+async fn peers(context: &Context) -> BTreeSet<IpAddr> {
+    let members = if context.leads() { context.member_addresses() } else { Vec::new() };
+    let mut lookups = Vec::new();
+    for member in &members {
+        lookups.push(tokio::time::timeout(PEER_LOOKUP_TIMEOUT, quorate_protocol::net::resolve(member)));
+    }
+    let found = join_all(lookups).await.into_iter().flatten().flatten().flatten();
+    found.map(|address| address.ip().to_canonical()).filter(|ip| !ip.is_loopback()).collect()
+}
+
+pub(super) fn claimant(context: &Context, name_server: Option<&str>) -> Claimant {
     let (config, lineage) = (context.config(), context.metadata.settings().lineage());
     // A follower's state can be that of an earlier incarnation, whose entries it is still copying.
     let follows = matches!(*context.role().borrow(), Role::Follower { leader: Some(_), .. });
-    let incarnation = context.metadata.group_incarnation().filter(|_| !follows);
+    let incarnation = context.metadata.group_incarnation().filter(|_| !follows && context.is_in_group());
     // A converted group replaces its source only once it has found the name unused.
     let lineage = if lineage.parent.is_none() && !context.has_verdict() { Arc::default() } else { lineage };
     Claimant {
         broker_name: config.broker_name.clone(),
         cluster: config.broker_cluster_name.clone(),
-        address: context.addresses.advertised.clone(),
+        address: if context.is_in_group() {
+            context.addresses.advertised.clone()
+        } else {
+            context.addresses.routed()
+        },
         claim: incarnation.map(|incarnation| match context.exclusion() {
             Some(_) => Claim::plain(&incarnation),
             None => lineage.claim(&incarnation, name_server),
         }),
         is_leader: context.leads(),
+        is_master: !context.is_in_group(),
+        peers: BTreeSet::new(),
         is_copy: lineage.purpose == Purpose::Copy,
         is_migrating: context.is_migrating(),
         unrouted: context.unrouted(),
@@ -156,21 +205,31 @@ fn claimant(context: &Context, name_server: Option<&str>) -> Claimant {
 }
 
 /// With `fetchNameSrvAddrByDnsLookup`, one name stands for several servers.
-async fn exchange_with_all(context: &Context, client: &Client, name: String) -> Vec<(String, NameClaims)> {
-    let mut addresses = vec![name.clone()];
+pub(super) async fn servers_behind(context: &Context, name: &str) -> BTreeSet<String> {
     if context.config().fetch_name_srv_addr_by_dns_lookup
-        && let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, quorate_protocol::net::resolve_now(&name)).await
+        && let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, quorate_protocol::net::resolve_now(name)).await
     {
-        addresses = found.iter().map(ToString::to_string).collect();
+        return found.iter().map(ToString::to_string).collect();
     }
-    let own = claimant(context, Some(&name));
-    let responses = join_all(addresses.into_iter().map(|address| exchange(client, address, &own))).await;
+    BTreeSet::from([name.to_owned()])
+}
+
+/// Sends an announcement to the name servers behind one name, and returns each response with that name.
+pub(super) async fn announce(
+    context: &Context,
+    client: &Client,
+    name: String,
+    own: Claimant,
+) -> Vec<(String, NameClaims)> {
+    let addresses = servers_behind(context, &name).await;
+    let responses =
+        join_all(addresses.into_iter().map(|address| exchange(context, client, address, &own))).await;
     responses.into_iter().flatten().map(|claims| (name.clone(), claims)).collect()
 }
 
-async fn exchange(client: &Client, server: String, own: &Claimant) -> Option<NameClaims> {
+async fn exchange(context: &Context, client: &Client, server: String, own: &Claimant) -> Option<NameClaims> {
     let server = Peer::new(client, &server, TIMEOUT);
-    match server.ask(request::announce_claim(own)).await {
+    match server.ask(context.introduce(request::announce_claim(own))).await {
         Ok(claims) => return Some(claims),
         // A name server of RocketMQ 4 does not respond to an unknown request.
         Err(

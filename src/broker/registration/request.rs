@@ -9,7 +9,8 @@ use quorate_client::{NameServers, Request, request};
 use quorate_config::{BrokerConfig, Environment};
 use quorate_protocol::remoting::body::{RegisterBrokerBody, TopicConfigAndMappingSerializeWrapper};
 use quorate_protocol::remoting::header::{
-    GROUP_INCARNATION, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION, UnregisterBrokerRequestHeader,
+    ELECTION_MS, GROUP_INCARNATION, MIGRATED_TERM, QUORUM, RegisterBrokerRequestHeader,
+    SUPERSEDED_INCARNATION, UnregisterBrokerRequestHeader,
 };
 use quorate_protocol::remoting::{Client, json};
 use tracing::warn;
@@ -19,8 +20,8 @@ use crate::context::Context;
 
 /// A larger registration is compressed. Name servers accept frames of 16 MiB, which is about 75,000 topics.
 const PLAIN_BYTES_MAX: usize = 8 << 20;
-/// Added to the term of a migrated group, so that it exceeds every DLedger term and controller epoch of the source.
-const MIGRATED_TERM: i64 = 1 << 32;
+/// Routes wait at least this long for an election, which needs three syncs in series.
+const ELECTION_MS_MIN: u64 = 5000;
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The broker's permission restricts that of its topics.
@@ -112,15 +113,20 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
         body,
     );
     let lineage = context.metadata.settings().lineage();
-    let incarnations = [
+    let voters =
+        context.replication.status().map(|status| status.members.iter().filter(|it| it.voter).count());
+    let election_ms = ELECTION_MS_MIN.max(4 * config.raft_election_timeout_max_ms);
+    let fields = [
+        (QUORUM, voters.map(|voters| (voters / 2 + 1).to_string())),
+        (ELECTION_MS, voters.map(|_| election_ms.to_string())),
         (GROUP_INCARNATION, context.metadata.group_incarnation()),
         (
             SUPERSEDED_INCARNATION,
             lineage.replaces.last().filter(|_| lineage.purpose == Purpose::Replace).cloned(),
         ),
     ];
-    let known = incarnations.into_iter().filter_map(|(field, incarnation)| Some((field, incarnation?)));
-    known.fold(request, |request, (field, incarnation)| request.with_field(field, &incarnation))
+    let known = fields.into_iter().filter_map(|(field, value)| Some((field, value?)));
+    known.fold(context.introduce(request), |request, (field, value)| request.with_field(field, &value))
 }
 
 /// Returns the body and whether it is compressed. Older name servers do not understand all of a compressed body, so

@@ -83,7 +83,7 @@ pub(super) async fn listen(config: &BrokerConfig, port: u16) -> Result<Server, S
         warn_if_exposed(
             &WARNED,
             server.local_addr(),
-            "anyone who reaches this broker can read and change everything",
+            "anyone who reaches this broker can send and consume messages",
         );
     }
     Ok(server.with_admission(admission))

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_auth::AccessControl;
 use quorate_base::env::{Clock, Disk, check_mounted, spawn_blocking};
 use quorate_base::model::PhysicalOffset;
 use quorate_base::model::memory::Pool;
 use quorate_config::{BrokerConfig, BrokerRole, Loaded};
 use quorate_metadata::Metadata;
-use quorate_replication::{GroupSettings, PeerAuth, QueueLimits, Replication, Slaves};
+use quorate_protocol::net::Trust;
+use quorate_replication::{GroupSettings, PeerAuth, QueueLimits, Replication, SlaveGate, Slaves};
 use quorate_store::{Listener, Opened, Store, StoreDirectory};
 use tokio::runtime::Handle;
 use tracing::info;
@@ -24,6 +24,13 @@ use crate::context::ha::{self, Ha};
 use crate::context::peer_address;
 use crate::context::store_config::{store_config, store_config_in_group};
 
+/// What protects the Raft port and the HA port: the cluster secret, or else protected mode.
+pub(super) struct Ports {
+    pub(super) auth: Option<Arc<PeerAuth>>,
+    pub(super) trust: Arc<Trust>,
+    pub(super) slave_gate: SlaveGate,
+}
+
 /// Also binds the port for slaves, unless this broker is one.
 pub(super) async fn open(
     config: &Loaded<BrokerConfig>,
@@ -31,7 +38,7 @@ pub(super) async fn open(
     clock: &Clock,
     listener: Listener,
     address: SocketAddr,
-    auth: Option<Arc<PeerAuth>>,
+    Ports { auth, trust, slave_gate }: Ports,
     raft: Option<&Handle>,
 ) -> Result<((Replication, Ha), Arc<Metadata>), StartError> {
     let limits = QueueLimits {
@@ -49,6 +56,7 @@ pub(super) async fn open(
         return Ok(((replication, Ha::Slave(slave)), metadata));
     }
     let port = listen_for_slaves(config).await?;
+    let is_protected = !auth.as_ref().is_some_and(|auth| auth.enforces());
     // A slave that is beyond this position has data of another log.
     let mut given = PhysicalOffset(u64::MAX);
     let replication = match group {
@@ -60,7 +68,11 @@ pub(super) async fn open(
         }
         Some(settings) => {
             // The port may have been chosen by the system.
-            let settings = GroupSettings { client_address: peer_address(config, address), ..settings };
+            let settings = GroupSettings {
+                client_address: peer_address(config, address),
+                trust: is_protected.then_some(trust),
+                ..settings
+            };
             let store = store_config_in_group(config, &metadata.settings().all());
             let outside = (disk.clone(), clock.clone());
             Replication::start_group_with(
@@ -76,26 +88,24 @@ pub(super) async fn open(
         }
     };
     let store = Arc::clone(replication.store());
-    let slaves = Slaves::serve_with(store, port, ha::settings(config), given, auth).map_err(log_failed)?;
+    let slaves = Slaves::serve_with(
+        store,
+        port,
+        ha::settings(config),
+        given,
+        (auth, is_protected.then_some(slave_gate)),
+    )
+    .map_err(log_failed)?;
     Ok(((replication, Ha::Master(slaves)), metadata))
 }
 
-/// Returns a private disk if the store or the config file can hold passwords. Other stores keep their file modes, because a
-/// backup may run as another user.
-pub(super) fn protect_store(
-    config: &BrokerConfig,
-    access: &AccessControl,
-    disk: Disk,
-) -> Result<Disk, StartError> {
-    if !access.is_enabled() && access.users().is_empty() && config.cluster_secret.is_empty() {
-        return Ok(disk);
-    }
-    // Segments are restricted when they are opened.
-    for directory in ["config", "raft"].map(|name| config.store_path_root_dir.join(name)) {
-        disk.restrict_files(&directory)
-            .map_err(|error| log_failed(format!("cannot list {}: {error}", directory.display())))?;
-    }
-    Ok(disk.private())
+/// Removes the access of other users from the files that another broker or an earlier release has written.
+pub(super) fn protect_store(config: &BrokerConfig, disk: &Disk) -> Result<(), StartError> {
+    // Segments and the derived files are restricted when they are opened.
+    ["config", "raft"].map(|name| config.store_path_root_dir.join(name)).iter().try_for_each(|directory| {
+        disk.restrict_files(directory)
+            .map_err(|error| log_failed(format!("cannot list {}: {error}", directory.display())))
+    })
 }
 
 /// Rejects a new store or log in the mount point of a volume that is not mounted, and a new store beside an old log.

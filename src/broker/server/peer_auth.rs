@@ -1,15 +1,19 @@
 //! Derives the protection of the Raft port and the HA port from the configuration.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use quorate_auth::accepted_inner_credentials;
 use quorate_auth::audit::AuditLog;
 use quorate_base::env::{Clock, Disk};
 use quorate_config::{BrokerConfig, Loaded};
-use quorate_replication::{Denial, DenialReason, PeerAuth, PeerPolicy, Port};
+use quorate_protocol::net::protected_mode_error;
+use quorate_replication::{Denial, DenialReason, PeerAuth, PeerPolicy, Port, SlaveGate};
+use tokio::sync::SetOnce;
 
-/// Returns `None` if the ports are open: the broker has neither access control nor a `clusterSecret`.
+use crate::context::Context;
+
+/// Returns `None` if the broker has neither access control nor a `clusterSecret`.
 pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<PeerAuth>>> {
     let mut secrets: Vec<_> =
         config.cluster_secret.split(',').map(str::trim).filter(|secret| !secret.is_empty()).collect();
@@ -34,6 +38,22 @@ pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<
         report: Box::new(move |denial: Denial| report(&audit, &denial)),
     };
     PeerAuth::new(policy).map(Some)
+}
+
+/// Admits the slaves that protected mode trusts. The port opens before the broker has its `context`.
+pub(super) fn slave_gate(context: Arc<SetOnce<Weak<Context>>>) -> SlaveGate {
+    Arc::new(move |peer| {
+        let context = Arc::clone(&context);
+        Box::pin(async move {
+            let Some(context) = context.wait().await.upgrade() else { return false };
+            let is_trusted = context.trusts(peer.ip()).await;
+            if !is_trusted {
+                let reason = protected_mode_error("broker", "a slave", peer.ip().to_canonical());
+                context.audit.reject("HA_CONNECTION", peer, &reason);
+            }
+            is_trusted
+        })
+    })
 }
 
 fn report(audit: &AuditLog, denial: &Denial) {

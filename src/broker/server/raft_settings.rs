@@ -19,6 +19,7 @@ pub(crate) fn group_settings(config: &Loaded<BrokerConfig>) -> Option<GroupSetti
         preferred_leaders: config.preferred_leaders(),
         client_address: quorate_protocol::net::join(&config.broker_ip1, config.listen_port),
         bind_address: config.raft_bind_address.clone(),
+        trust: None,
         flush: flush_mode(config),
         heartbeat_ms: config.raft_heartbeat_interval_ms,
         election_min_ms: config.raft_election_timeout_min_ms,

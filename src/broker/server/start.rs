@@ -6,6 +6,7 @@ use quorate_base::env::{Clock, Disk, spawn};
 use quorate_base::model::memory;
 use quorate_config::{BrokerConfig, Environment, Loaded};
 use quorate_grpc as grpc;
+use quorate_protocol::net::Trust;
 use quorate_protocol::remoting::{Observer, Server};
 use quorate_store::{Event, Listener, RecoveryProgress};
 use tokio::runtime::Handle;
@@ -18,7 +19,7 @@ use super::error::{StartError, log_failed};
 use super::listen::{
     OPENS_SOON, listen, listen_as_proxy, listen_for_grpc, look_up, look_up_advertised, open_behind,
 };
-use super::open::{check_volumes, open, protect_store};
+use super::open::{Ports, check_volumes, open, protect_store};
 use super::prepare::{Prepared, warn_of_unsupported_features};
 use super::raft_settings::flush_mode;
 use super::running::Running;
@@ -51,7 +52,7 @@ use crate::manage::new_connections::ConnectionCheck;
 use crate::manage::settings::{self, Settings};
 use crate::manage::system_topics;
 use crate::manage::users::UserAdmin;
-use crate::ownership::conflicts;
+use crate::ownership::{self, conflicts};
 use crate::produce::sends::Sends;
 use crate::slave::KnownMaster;
 use crate::state::Broker;
@@ -78,8 +79,8 @@ pub(super) async fn start_reporting(
     check_volumes(&config, &disk)?;
     let Prepared { access, acceptor, grpc_acceptor, outgoing, peer_auth, archive, tier } =
         Prepared::load(&config, &disk)?;
-    let disk =
-        protect_store(&config, &access, disk)?.with_spares(Some(config.store_path_root_dir.join("spare")));
+    protect_store(&config, &disk)?;
+    let disk = disk.with_spares(Some(config.store_path_root_dir.join("spare")));
     let hosts = saved_addresses::restore(&config, &disk);
     let (own, advertised) =
         tokio::join!(look_up(&config.broker_ip1, config.listen_port), look_up_advertised(&config));
@@ -112,13 +113,15 @@ pub(super) async fn start_reporting(
             }
         })
     };
+    let (trust, started) = (Arc::new(Trust::new(&config.trusted_addresses)), Arc::default());
+    let slave_gate = super::peer_auth::slave_gate(Arc::clone(&started));
     let opening = open(
         &config,
         &disk,
         &clock,
         store_listener.holding_log().reporting_to(recovery),
         address,
-        peer_auth.clone(),
+        Ports { auth: peer_auth.clone(), trust: Arc::clone(&trust), slave_gate },
         raft,
     );
     let ((log, metadata), ([listener, fast_listener], grpc_listener)) =
@@ -140,6 +143,7 @@ pub(super) async fn start_reporting(
     }
 
     let (announcer, rounds) = announcer::announcer();
+    let store_key = ownership::store_key(&config, &disk).await;
     let outside = (clock.clone(), disk);
     let own_peer_address = peer_address(&config, address);
     let floating = config.raft_self_id().zip(scope_of(&config));
@@ -153,11 +157,14 @@ pub(super) async fn start_reporting(
     let context = Arc::new(
         Context::new(config, (metadata, access), log, store_host, announcer, outside)
             .with_outgoing(outgoing)
+            .with_trust(trust)
+            .with_store_key(store_key)
             .with_archive(archive)
             .with_tier(tier)
             .with_floating(floating),
     );
     let configured = Arc::downgrade(&context);
+    let _ = started.set(configured.clone());
     context.replication.limit_catch_up(Box::new(move || {
         configured.upgrade().map_or(0, |context| context.config().raft_catch_up_bytes_per_second)
     }));
@@ -237,6 +244,8 @@ pub(super) async fn start_reporting(
         deferred,
     });
 
+    // Before the first send is accepted.
+    let name = ownership::MasterName::take(&context).await;
     let (stop, stopping) = watch::channel(false);
     let mut servers = vec![
         serve(listener.with_tls(acceptor.clone()), &broker, Port::Main, stopping.clone()),
@@ -254,6 +263,12 @@ pub(super) async fn start_reporting(
     }
     let mut tasks = Tasks::new(&context, &broker.stats.tasks, Shutdown(stopping));
     super::tasks::start(&mut tasks, &broker);
+    if let Some(name) = name {
+        tasks.always("name_ownership", name.keep());
+    }
+    if context.config().grpc_port().is_some() {
+        tasks.always("route_fallbacks", Arc::clone(&broker.routes).keep_fallbacks());
+    }
     tasks.always_gracefully("saved_addresses", |shutdown| {
         saved_addresses::run(Arc::clone(&context), hosts, shutdown)
     });

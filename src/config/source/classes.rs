@@ -130,7 +130,7 @@ const WITHOUT_EFFECT: [&str; 7] = [
     "aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authAuditOnly clusterSecret grpcSignatureMaxAgeMs
     initAuthenticationUser innerClientAuthenticationCredentials migrateAuthFromV1Enabled
     statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum
-    statefulAuthorizationCacheExpiredSecond statefulAuthorizationCacheMaxNum trustedProxies
+    statefulAuthorizationCacheExpiredSecond statefulAuthorizationCacheMaxNum trustedAddresses trustedProxies
     userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond",
     // Threads, queues, buffers and sockets.
     "ackMessageThreadPoolNums ackThreadPoolQueueCapacity adminBrokerThreadPoolNums

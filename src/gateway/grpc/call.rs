@@ -16,7 +16,7 @@ use hyper::header::HeaderValue;
 use hyper::http::response::Parts;
 use hyper::{HeaderMap, Response};
 use quorate_grpc::frame::{self, READ_TIMEOUT, Reader};
-use quorate_grpc::metadata::{REPLAY_MS, SEND_ID};
+use quorate_grpc::metadata::{REPLAY_MS, ROUTE, SEND_ID};
 use quorate_grpc::pb::Code;
 use quorate_grpc::{Method, Status};
 use quorate_protocol::remoting::header::idempotence::REPLAY_WINDOW;
@@ -25,6 +25,7 @@ use tonic::body::Body;
 
 use super::client::{Client, Route};
 use super::link::{self, Head};
+use super::pins;
 use crate::intercept::{Interceptor, Next};
 use crate::replicas::FAST_INTERVAL;
 use crate::request::{ATTEMPTS_MAX, LONG_POLL_MAX};
@@ -55,6 +56,8 @@ pub(super) async fn relay(client: Arc<Client>, method: Method, head: Head, reade
             attempts: 0,
             breaks: 0,
             is_marked: false,
+            topic: None,
+            redirects: 0,
         };
         match &context.interceptor {
             Some(interceptor) => Box::pin(call.run_through(&**interceptor)).await,
@@ -117,6 +120,10 @@ struct Call {
     breaks: u8,
     /// Whether it is a send whose first attempt carried an id.
     is_marked: bool,
+    /// Of a send whose route this gateway pins.
+    topic: Option<String>,
+    /// How often a broker has replaced that route.
+    redirects: u8,
 }
 
 impl Call {
@@ -180,6 +187,10 @@ impl Call {
                 Ok(held) if self.attempts > 1 && held.code() == Some(Code::IllegalPollingTime) => {
                     return Ok(no_message());
                 }
+                Ok(held) if self.topic.is_some() && held.code() == Some(Code::PreconditionFailed) => {
+                    client.note_response(|| held.code());
+                    self.redirect(&held)?;
+                }
                 Ok(held) => {
                     client.note_response(|| held.code());
                     let is_server_error = matches!(
@@ -229,11 +240,25 @@ impl Call {
             headers.insert(REPLAY_MS, value(elapsed.as_millis().to_string()));
             return is_idempotent && elapsed < REPLAY_WINDOW;
         }
-        if is_idempotent {
-            headers.entry(SEND_ID).or_insert_with(|| value(self.client.context.send_ids.next()));
+        // A client that has its own ID replays by itself.
+        if is_idempotent && !headers.contains_key(SEND_ID) {
+            headers.insert(SEND_ID, value(self.client.context.send_ids.next()));
+            let topic = self.topic.insert(pins::topic_of(&self.message));
+            headers.insert(ROUTE, self.client.pins.get(topic));
         }
         self.is_marked = is_idempotent;
         true
+    }
+
+    /// Pins the route of a broker that has not executed the send.
+    fn redirect(&mut self, response: &Held) -> Result<(), Status> {
+        (self.attempts, self.redirects) = (self.attempts - 1, self.redirects + 1);
+        let pin = response.route().filter(|_| self.redirects <= ATTEMPTS_MAX);
+        let (topic, pin) =
+            self.topic.clone().zip(pin).ok_or_else(|| self.failure("found no stable route for the topic"))?;
+        self.head.metadata.0.insert(ROUTE, pin.clone());
+        self.client.pins.set(topic, pin);
+        Ok(())
     }
 
     async fn attempt(&mut self, route: &Route) -> Result<Held, h2::Error> {
@@ -299,6 +324,11 @@ impl Held {
     /// Returns the status code of a short response.
     fn code(&self) -> Option<Code> {
         link::code(frame::first_message(self.chunks.first()?)?.0)
+    }
+
+    /// Returns the route with which a broker has rejected a send.
+    fn route(&self) -> Option<HeaderValue> {
+        HeaderValue::try_from(link::status(frame::first_message(&self.chunks.concat())?.0)?.message).ok()
     }
 
     fn into_response(self, client: Arc<Client>, route: Route) -> Response<Body> {

@@ -17,6 +17,7 @@ use tracing::debug;
 
 use super::backlog::Backlog;
 use super::link::Link;
+use super::pins::Pins;
 use crate::budget::{Account, REQUEST_BYTES_MAX};
 use crate::context::{Context, GrpcTargets};
 use crate::directory::Directory;
@@ -49,6 +50,7 @@ pub(super) struct Client {
     pub(super) backlog: Arc<Backlog>,
     /// The metadata of the latest heartbeat.
     pub(super) heartbeat: Mutex<Option<Metadata>>,
+    pub(super) pins: Pins,
     /// By address.
     links: Mutex<HashMap<String, Connecting>>,
     outages: Mutex<HashMap<String, Outage>>,
@@ -94,6 +96,7 @@ impl Client {
             held,
             streamed,
             heartbeat: Mutex::default(),
+            pins: Pins::default(),
             links: Mutex::default(),
             outages: Mutex::default(),
             context,

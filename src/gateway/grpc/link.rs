@@ -149,7 +149,11 @@ pub(super) async fn read(body: &mut RecvStream) -> Result<Option<Bytes>, h2::Err
     Ok(Some(chunk))
 }
 
-/// Returns the status code of a response message. All response types have their status in field 1.
+/// Returns the status of a response message. All response types have it in field 1.
+pub(super) fn status(message: &[u8]) -> Option<pb::Status> {
+    pb::HeartbeatResponse::decode(message).ok()?.status
+}
+
 pub(super) fn code(message: &[u8]) -> Option<Code> {
-    Some(pb::HeartbeatResponse::decode(message).ok()?.status?.code())
+    Some(status(message)?.code())
 }

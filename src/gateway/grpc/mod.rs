@@ -7,6 +7,7 @@ mod backlog;
 mod call;
 mod client;
 mod link;
+mod pins;
 mod telemetry;
 
 use std::collections::HashMap;

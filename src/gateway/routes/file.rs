@@ -89,7 +89,7 @@ impl RoutesFile {
             });
             let content = Content { version: VERSION, name_servers, groups, routes: routes.collect() };
             let bytes = json::to_vec_styled(&content, json::Style::Standard);
-            Disk::real().private().replace_without_backup(&path, &bytes)
+            Disk::real().replace_without_backup(&path, &bytes)
         };
         spawn_blocking(write).await.map_err(io::Error::other)?
     }

@@ -39,8 +39,13 @@ pub(super) struct Routes {
 }
 
 impl Service for Routes {
-    async fn call(&self, connection: &Connection, request: Command) -> Answer {
+    async fn call(&self, connection: &Connection, mut request: Command) -> Answer {
         use RequestCode::{BrokerHeartbeat, QueryDataVersion, RegisterBroker, UnregisterBroker};
+        // A name server sees only this gateway's address, which it may trust. A lookup is open, and its fields are its key in the cache.
+        let client = connection.peer().ip();
+        if !client.is_loopback() && !is_cached(request.request_code()) {
+            request.relay_for(client);
+        }
         let is_registration = matches!(
             request.request_code(),
             Some(RegisterBroker | UnregisterBroker | QueryDataVersion | BrokerHeartbeat)
@@ -69,6 +74,10 @@ impl Service for Routes {
     fn closed(&self, connection: &Connection) {
         lock(&self.registrants).remove(&connection.id());
     }
+}
+
+fn is_cached(code: Option<RequestCode>) -> bool {
+    matches!(code, Some(RequestCode::GetRouteinfoByTopic | RequestCode::GetBrokerClusterInfo))
 }
 
 impl Routes {
@@ -107,6 +116,8 @@ impl Routes {
                     | Code::AddWritePermOfBroker
                     | Code::DeleteTopicInNamesrv
                     | Code::RegisterTopicInNamesrv
+                    | Code::AssignName
+                    | Code::ForgetName
                     | Code::UpdateNamesrvConfig,
             )
         );
@@ -114,8 +125,7 @@ impl Routes {
             let response = name_servers.write(&request, client).await;
             return response.map_err(|error| format!("a name server did not respond: {error}"));
         }
-        let is_cached = matches!(code, Some(Code::GetRouteinfoByTopic | Code::GetBrokerClusterInfo));
-        let lookup = is_cached.then(|| Lookup::new(&request, is_tls));
+        let lookup = is_cached(code).then(|| Lookup::new(&request, is_tls));
         let cached = lookup.as_ref().and_then(|lookup| lock(&self.cache).get(lookup));
         let (mut responses, lookup) =
             match (name_servers.read(&request, client, cached.is_some()).await, cached) {

@@ -7,15 +7,15 @@ use quorate_protocol::remoting::body::{
     TopicConfigSerializeWrapper,
 };
 use quorate_protocol::remoting::header::{
-    AddWritePermOfBrokerResponseHeader, BrokerHeartbeatRequestHeader, BrokerNameRequestHeader,
-    GROUP_INCARNATION, GetBrokerMemberGroupRequestHeader, QueryDataVersionRequestHeader,
+    AddWritePermOfBrokerResponseHeader, BrokerHeartbeatRequestHeader, BrokerNameRequestHeader, ELECTION_MS,
+    GROUP_INCARNATION, GetBrokerMemberGroupRequestHeader, QUORUM, QueryDataVersionRequestHeader,
     QueryDataVersionResponseHeader, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION,
     UnregisterBrokerRequestHeader, WipeWritePermOfBrokerResponseHeader,
 };
 use quorate_protocol::remoting::{Command, json, version};
 
 use super::{Refusal, Result, success};
-use crate::routes::{Member, Registration, RouteTable};
+use crate::routes::{Election, Member, Registration, RouteTable, Sender};
 
 /// The first byte of every zlib stream, and of no JSON document.
 const ZLIB: u8 = 0x78;
@@ -29,7 +29,7 @@ pub(crate) fn is_compressed(request: &Command) -> bool {
 /// Reads a registration. Takes long if the broker has many topics.
 pub(crate) fn registration(
     request: &Command,
-    connection: u64,
+    (connection, sender): (u64, Sender),
     now_ms: i64,
     replaces_topics: bool,
     meter: json::Meter<'_>,
@@ -58,7 +58,11 @@ pub(crate) fn registration(
         };
         (body.topic_config_serialize_wrapper, Some(body.filter_server_list))
     };
+    let number = |field| request.ext_fields.get(field)?.parse::<u32>().ok();
+    let election = number(QUORUM).zip(number(ELECTION_MS));
     Ok(Registration {
+        sender,
+        election: election.map(|(quorum, ms)| Election { quorum: quorum as usize, limit_ms: ms.into() }),
         member: Member { cluster: header.cluster_name, address: header.broker_addr },
         broker_name: header.broker_name,
         broker_id: header.broker_id,

@@ -11,6 +11,6 @@ use super::refusal::Refusal;
 
 type Result = std::result::Result<Command, Refusal>;
 
-fn success() -> Command {
+pub(super) fn success() -> Command {
     Command::response(ResponseCode::Success)
 }

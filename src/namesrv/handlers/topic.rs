@@ -20,9 +20,15 @@ use crate::routes::{RouteTable, UnitFilter};
 /// The field in which clients ask for brokers of their zone only.
 const ZONE_MODE: &str = "__ZONE_MODE";
 
-pub(crate) fn route(routes: &RouteTable, kv: &KvStore, config: &NamesrvConfig, request: &Command) -> Result {
+pub(crate) fn route(
+    routes: &RouteTable,
+    kv: &KvStore,
+    config: &NamesrvConfig,
+    request: &Command,
+    now_ms: i64,
+) -> Result {
     let GetRouteInfoRequestHeader { topic, accept_standard_json_only } = request.header()?;
-    let Some(mut route) = routes.route(&topic, config.support_acting_master) else {
+    let Some(mut route) = routes.route(&topic, config.support_acting_master, now_ms) else {
         return Err(Refusal::NoRoute(topic));
     };
     if config.order_message_enable {

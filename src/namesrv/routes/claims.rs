@@ -4,29 +4,17 @@ use std::collections::BTreeMap;
 
 use quorate_base::model::limits;
 use quorate_base::model::lineage::Claim;
-use quorate_protocol::remoting::body::Claimant;
-use serde::{Deserialize, Serialize};
+use quorate_protocol::remoting::body::{Claimant, NameConflict};
 
-/// After a start, a contested name waits this long for its last owner.
-const RESERVED_MS: i64 = 10_000;
-/// The successors, and the claimants, that are kept for one name.
-pub(super) const PER_NAME_MAX: usize = 16;
+use super::owner::{Candidate, Owner, PER_NAME_MAX};
 
-/// What survives a restart, by name. A name has an entry only after a replacement or a conflict.
+/// What survives a restart, by name.
 pub(crate) type Owners = BTreeMap<String, Owner>;
-
-#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Owner {
-    /// The latest first.
-    pub(super) successors: Vec<Claim>,
-    /// The incarnation that was routed while another group claimed the name.
-    pub(super) contested: Option<String>,
-}
 
 #[derive(Debug)]
 pub(super) struct Announcement {
     pub(super) claimant: Claimant,
+    pub(super) store_key: Option<String>,
     pub(super) connection: u64,
     pub(super) seen_ms: i64,
     pub(super) ttl_ms: i64,
@@ -38,8 +26,8 @@ pub(super) struct Claims {
     /// Counts the changes of `owners`.
     pub(super) revision: u64,
     pub(super) started_ms: i64,
-    /// The owners of the names that were contested before the start, until they have registered.
-    pub(super) reserved: BTreeMap<String, String>,
+    /// When a broker without a store key last registered.
+    pub(super) keyless_ms: Option<i64>,
     pub(super) announcements: BTreeMap<String, Vec<Announcement>>,
 }
 
@@ -54,15 +42,43 @@ impl Claims {
         successors.iter().find(|claim| claim.supersedes(own))
     }
 
-    /// Returns why a registration must not be routed, even if no other broker of its name is.
-    pub(super) fn refusal(&self, name: &str, incarnation: &str, now_ms: i64) -> Option<String> {
-        if let Some(successor) = self.successor_of(name, incarnation) {
-            return Some(format!("incarnation {} has replaced this group", successor.incarnation));
-        }
-        let owner = self.reserved.get(name)?;
-        let is_reserved = (0..RESERVED_MS).contains(&(now_ms - self.started_ms));
-        (is_reserved && owner != incarnation && self.successor_of(name, owner).is_none())
-            .then(|| format!("incarnation {owner} owned {name} before the name server restarted"))
+    /// Returns whether an incarnation has replaced the one that owns a name. `superseded` is the one that it claims to replace.
+    pub(super) fn replaces_owner(
+        &self,
+        name: &str,
+        incarnation: Option<&str>,
+        superseded: Option<&str>,
+    ) -> bool {
+        let owner = self.owners.get(name).and_then(|owner| owner.incarnation.as_deref());
+        owner.zip(incarnation).is_some_and(|(owner, own)| {
+            superseded == Some(owner)
+                || self.successor_of(name, owner).is_some_and(|it| it.incarnation == own)
+        })
+    }
+
+    /// Returns why the name is not a broker's, even if no other broker of that name is routed. `is_own` recognizes the broker's
+    /// own announcements.
+    pub(super) fn conflict(
+        &self,
+        name: &str,
+        candidate: Candidate<'_>,
+        now_ms: i64,
+        is_own: impl Fn(&Announcement) -> bool,
+    ) -> Option<NameConflict> {
+        let mut masters =
+            self.recent(name, now_ms).filter(|it| it.claimant.is_master && it.claimant.unrouted.is_none());
+        let is_master = candidate.is_master && candidate.incarnation.is_none();
+        let is_held = is_master && masters.any(|master| !is_own(master));
+        let remembered = self.owners.get(name).and_then(|owner| owner.conflict(candidate));
+        remembered
+            .filter(|it| *it == NameConflict::Replaced)
+            .or(is_held.then_some(NameConflict::Running))
+            .or(remembered)
+    }
+
+    pub(super) fn recent(&self, name: &str, now_ms: i64) -> impl Iterator<Item = &Announcement> {
+        let announcements = self.announcements.get(name).into_iter().flatten();
+        announcements.filter(move |known| now_ms - known.seen_ms < known.ttl_ms)
     }
 
     pub(super) fn update(&mut self, name: &str, change: impl FnOnce(&mut Owner)) {
@@ -81,7 +97,11 @@ impl Claims {
         let added = usize::from(!self.announcements.contains_key(broker_name));
         if limits::BROKER_GROUPS.check_added(self.announcements.len(), added).is_ok() {
             let known = self.announcements.entry(broker_name.clone()).or_default();
-            known.retain(|known| known.claimant.address != *address);
+            // Two masters can advertise one address, and the second must not end the first one's hold.
+            known.retain(|known| {
+                known.claimant.address != *address
+                    || (known.claimant.is_master && known.connection != announcement.connection)
+            });
             known.insert(0, announcement);
             known.truncate(PER_NAME_MAX);
         }
@@ -106,11 +126,5 @@ impl Claims {
             claimant.unrouted.is_some()
                 || claimant.claim.as_ref().map(|claim| &claim.incarnation) != incarnation
         });
-        if incarnation.is_some() {
-            self.reserved.remove(broker_name);
-            self.update(broker_name, |owner| {
-                drop(owner.contested.take_if(|owner| Some(&*owner) != incarnation))
-            });
-        }
     }
 }

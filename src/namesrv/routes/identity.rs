@@ -1,8 +1,11 @@
 //! Decides whether a registration comes from the group that is routed under its name.
 
 use quorate_base::env::KnownBad;
+use quorate_protocol::remoting::header::MIGRATED_TERM;
 use tracing::warn;
 
+use super::claims::Announcement;
+use super::owner::Candidate;
 use super::{Life, MASTER_ID, Member, Registration, RouteTable};
 
 /// An ignored broker registers again every second.
@@ -11,21 +14,62 @@ const WARNING_INTERVAL_MS: i64 = 60_000;
 impl RouteTable {
     /// Removes the members of the group that the registering one has replaced. A lost site closes no connection.
     pub(super) fn remove_superseded(&mut self, registration: &Registration) {
-        let Registration { broker_name, superseded, .. } = registration;
+        let Registration { broker_name, superseded, now_ms, .. } = registration;
         if superseded.is_some()
             && self.routed_incarnation(broker_name) == *superseded
-            && self.claim_refusal(registration).is_none()
+            && self.replacement(registration).is_none()
         {
-            self.remove_members(broker_name);
+            self.remove_members(broker_name, *now_ms);
         }
     }
 
-    fn claim_refusal(&self, registration: &Registration) -> Option<String> {
-        self.claims.refusal(
-            &registration.broker_name,
-            registration.incarnation.as_deref()?,
-            registration.now_ms,
-        )
+    /// Returns an explanation if another incarnation has replaced the registering one.
+    fn replacement(&self, registration: &Registration) -> Option<String> {
+        let successor =
+            self.claims.successor_of(&registration.broker_name, registration.incarnation.as_deref()?)?;
+        Some(format!("incarnation {} has replaced this group", successor.incarnation))
+    }
+
+    /// Returns an explanation if the name belongs to another group, which may be down.
+    fn other_owner(&self, registration: &Registration) -> Option<String> {
+        let Registration { member, broker_name, sender, now_ms, .. } = registration;
+        let is_own = |known: &Announcement| {
+            known.claimant.address == member.address || known.store_key == sender.store_key
+        };
+        self.claims.conflict(broker_name, self.candidate_of(registration), *now_ms, is_own)?;
+        let owner = self.claims.owners.get(broker_name)?.describe()?;
+        Some(format!(
+            "{broker_name} belongs to {} in cluster {}, and this broker lacks its messages; choose another brokerName, or give \
+             them up with mqadmin claimName -b {} or mqadmin forgetGroup -g {broker_name}",
+            owner.address, owner.cluster, member.address
+        ))
+    }
+
+    fn candidate_of<'a>(&self, registration: &'a Registration) -> Candidate<'a> {
+        let Registration { member, broker_name, sender, superseded, .. } = registration;
+        let incarnation = registration.incarnation.as_deref();
+        Candidate {
+            cluster: &member.cluster,
+            address: &member.address,
+            sender,
+            incarnation,
+            is_master: registration.broker_id == MASTER_ID,
+            replaces_owner: self.claims.replaces_owner(broker_name, incarnation, superseded.as_deref()),
+            is_migrated: registration.table.data_version.state_version >= MIGRATED_TERM,
+        }
+    }
+
+    /// Remembers a broker whose registration was accepted.
+    pub(super) fn remember(&mut self, registration: &Registration) {
+        let Registration { broker_name, sender, election, now_ms, .. } = registration;
+        if sender.store_key.is_none() {
+            self.claims.keyless_ms = Some(*now_ms);
+        }
+        // An empty replica may still found a group of its own.
+        if election.is_none() || registration.incarnation.is_some() {
+            let candidate = self.candidate_of(registration);
+            self.claims.update(broker_name, |owner| owner.admit(candidate, *now_ms));
+        }
     }
 
     pub(super) fn routed_incarnation(&self, broker_name: &str) -> Option<String> {
@@ -33,7 +77,7 @@ impl RouteTable {
     }
 
     /// Removes all members, because a follower may have registered before it applied the incarnation.
-    pub(super) fn remove_members(&mut self, broker_name: &str) {
+    pub(super) fn remove_members(&mut self, broker_name: &str, now_ms: i64) {
         let members: Vec<Member> = self
             .live_members(broker_name)
             .into_iter()
@@ -43,14 +87,15 @@ impl RouteTable {
             })
             .collect();
         for member in members {
-            self.unregister(broker_name, &member);
+            self.unregister(broker_name, &member, now_ms);
         }
     }
 
     /// Returns and logs why a registration must not be routed.
     pub(super) fn refusal(&mut self, registration: &Registration) -> Option<String> {
         let Registration { member, broker_name, broker_id, now_ms, .. } = registration;
-        let Some(reason) = self.claim_refusal(registration).or_else(|| self.other_group(registration)) else {
+        let reason = self.replacement(registration).or_else(|| self.other_group(registration));
+        let Some(reason) = reason.or_else(|| self.other_owner(registration)) else {
             return self.stale_term(registration).inspect(|reason| {
                 warn!(broker_name, peer = member.address, reason, "ignored a master's registration");
             });
@@ -131,8 +176,7 @@ impl RouteTable {
         })?;
         let kind = if life.data_version.state_version > 0 { "Raft group" } else { "group" };
         Some(format!(
-            "{address} is registered as a member of another {kind} named {broker_name}, in cluster {cluster}; this \
-             group is routed when the members of that one have stopped or expired"
+            "{address} is registered as a member of another {kind} named {broker_name}, in cluster {cluster}"
         ))
     }
 

@@ -6,8 +6,10 @@
 mod announcements;
 mod capacity;
 mod claims;
-mod former_owners;
+mod elections;
+mod enrollment;
 mod identity;
+mod owner;
 mod registration;
 mod zones;
 
@@ -15,10 +17,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use claims::Claims;
 pub(super) use claims::Owners;
+pub(super) use elections::Election;
+pub(super) use owner::Sender;
 use quorate_base::model::{DataVersion, Perm, Topic};
 use quorate_protocol::remoting::body::{
-    BrokerData, BrokerMemberGroup, ClusterInfo, FormerOwner, QueueData, TopicList, TopicQueueMappingInfo,
-    TopicRouteData,
+    BrokerData, BrokerMemberGroup, ClusterInfo, QueueData, TopicList, TopicQueueMappingInfo, TopicRouteData,
 };
 pub(super) use registration::{Refused, Registration};
 use tracing::{info, warn};
@@ -47,6 +50,7 @@ struct Life {
     data_version: DataVersion,
     /// Of its Raft group.
     incarnation: Option<String>,
+    election: Option<Election>,
     /// The connection over which it registered.
     connection: u64,
     ha_address: Option<String>,
@@ -100,7 +104,8 @@ pub(super) struct RouteTable {
     /// The highest term in which a master of a group registered, by brokerName, for as long as the group has members.
     master_terms: BTreeMap<String, MasterTerm>,
     claims: Claims,
-    former_owners: former_owners::FormerOwners,
+    /// The Raft groups whose leader has left the routes, with the time at which it did.
+    elections: BTreeMap<String, (Election, i64)>,
     /// The zone of each member, by brokerName and address.
     zones: BTreeMap<String, BTreeMap<String, String>>,
     /// When a second group with this brokerName was last logged.
@@ -113,16 +118,20 @@ pub(super) struct RouteTable {
 
 impl RouteTable {
     /// Takes a broker out, as it asked for.
-    pub(super) fn unregister(&mut self, broker_name: &str, member: &Member) -> Option<MinIdChange> {
+    pub(super) fn unregister(
+        &mut self,
+        broker_name: &str,
+        member: &Member,
+        now_ms: i64,
+    ) -> Option<MinIdChange> {
         let life = self.lives.remove(member);
         let known = life.is_some();
         self.filter_servers.remove(member);
         info!(broker_name, peer = member.address, known, "unregistered a broker");
         let group = self.brokers.get_mut(broker_name)?;
-        if let Some(life) = life.filter(|_| group.broker_addrs.get(&MASTER_ID) == Some(&member.address)) {
-            let Life { incarnation, seen_ms, data_version, .. } = life;
-            let owner = FormerOwner { address: member.address.clone(), incarnation, seen_ms };
-            self.former_owners.master_left(broker_name, owner, data_version.state_version);
+        let was_leader = group.broker_addrs.get(&MASTER_ID) == Some(&member.address);
+        if let Some(election) = life.and_then(|life| life.election).filter(|_| was_leader) {
+            self.elections.insert(broker_name.to_owned(), (election, now_ms));
         }
         let min_id = group.broker_addrs.first_key_value().map(|(id, _)| *id);
         group.broker_addrs.retain(|_, address| *address != member.address);
@@ -151,11 +160,11 @@ impl RouteTable {
     /// Takes out every broker that registered over a connection which is gone.
     ///
     /// Java takes out one; but a process with several broker groups registers all of them over one connection.
-    pub(super) fn disconnected(&mut self, connection: u64) -> Vec<MinIdChange> {
+    pub(super) fn disconnected(&mut self, connection: u64, now_ms: i64) -> Vec<MinIdChange> {
         self.claims.disconnected(connection);
         let gone = self.lives.iter().filter(|(_, life)| life.connection == connection);
         let gone: BTreeSet<Member> = gone.map(|(member, _)| member.clone()).collect();
-        gone.iter().flat_map(|member| self.remove_member(member)).collect()
+        gone.iter().flat_map(|member| self.remove_member(member, now_ms)).collect()
     }
 
     /// Takes out the brokers that were silent for longer than they may be. To be called about every `interval_ms`.
@@ -179,7 +188,7 @@ impl RouteTable {
         let mut expired = Expired::default();
         for (member, connection) in silent {
             warn!(peer = member.address, "broker heartbeat timed out; removing it from the routes");
-            expired.changes.extend(self.remove_member(&member));
+            expired.changes.extend(self.remove_member(&member, now_ms));
             expired.connections.push(connection);
         }
         // A broker that has changed its address keeps registering over the same connection.
@@ -188,11 +197,11 @@ impl RouteTable {
     }
 
     /// Takes an address out of every group of its cluster.
-    fn remove_member(&mut self, member: &Member) -> Vec<MinIdChange> {
+    fn remove_member(&mut self, member: &Member, now_ms: i64) -> Vec<MinIdChange> {
         let groups = self.clusters.get(&member.cluster).into_iter().flatten();
         let names: Vec<String> =
             groups.filter(|name| self.is_routed(name, &member.address)).cloned().collect();
-        let changes = names.iter().filter_map(|name| self.unregister(name, member)).collect();
+        let changes = names.iter().filter_map(|name| self.unregister(name, member, now_ms)).collect();
         self.lives.remove(member);
         self.filter_servers.remove(member);
         changes
@@ -202,6 +211,7 @@ impl RouteTable {
     fn remove_group(&mut self, broker_name: &str) {
         self.brokers.remove(broker_name);
         self.master_terms.remove(broker_name);
+        self.elections.remove(broker_name);
         self.zones.remove(broker_name);
         self.conflict_warned_ms.remove(broker_name);
         self.clusters.retain(|_, names| {
@@ -237,13 +247,19 @@ impl RouteTable {
     }
 
     /// Returns where a topic is; `None` if no broker that is known has it.
-    pub(super) fn route(&self, topic: &Topic, support_acting_master: bool) -> Option<TopicRouteData> {
+    pub(super) fn route(
+        &self,
+        topic: &Topic,
+        support_acting_master: bool,
+        now_ms: i64,
+    ) -> Option<TopicRouteData> {
         let queues = self.topics.get(topic)?;
-        let groups: Vec<BrokerData> =
+        let mut groups: Vec<BrokerData> =
             queues.keys().filter_map(|name| self.brokers.get(name)).cloned().collect();
         if groups.is_empty() {
             return None;
         }
+        groups.iter_mut().for_each(|group| self.add_stand_in(group, now_ms));
         let mut filter_servers = BTreeMap::new();
         if !self.filter_servers.is_empty() {
             for group in &groups {
@@ -382,5 +398,7 @@ fn show_acting_masters(route: &mut TopicRouteData) {
     }
 }
 
+#[cfg(test)]
+mod owner_tests;
 #[cfg(test)]
 mod tests;

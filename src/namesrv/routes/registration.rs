@@ -10,12 +10,15 @@ use quorate_protocol::remoting::body::{
 };
 use tracing::{debug, info, warn};
 
-use super::{Life, MASTER_ID, MasterTerm, Member, MinIdChange, RouteTable, SILENCE_MS};
+use super::{Election, Life, MASTER_ID, MasterTerm, Member, MinIdChange, RouteTable, SILENCE_MS, Sender};
 
 /// What a broker tells.
 #[derive(Debug)]
 pub(crate) struct Registration {
     pub(crate) member: Member,
+    pub(crate) sender: Sender,
+    /// Present for a Raft replica.
+    pub(crate) election: Option<Election>,
     pub(crate) broker_name: String,
     pub(crate) broker_id: i64,
     pub(crate) ha_address: Option<String>,
@@ -152,7 +155,7 @@ impl RouteTable {
         let holder = group.broker_addrs.insert(broker_id, member.address.clone());
         if broker_id == MASTER_ID {
             let incarnation = registration.incarnation.clone();
-            self.former_owners.master_registered(broker_name, &member.address, incarnation.as_ref(), term);
+            self.elections.remove(broker_name);
             self.master_terms.insert(broker_name.clone(), MasterTerm { term, incarnation });
         }
         let min_id = group.broker_addrs.keys().next().copied();
@@ -166,6 +169,7 @@ impl RouteTable {
             self.take_topics(&registration, new, prime_slave && acting_master);
         }
         self.claims.routed(broker_name, &member.address, registration.incarnation.as_ref());
+        self.remember(&registration);
         self.record_zone(&registration);
         Ok(self.finish(registration, previous_min, &everybody))
     }
@@ -239,6 +243,7 @@ impl RouteTable {
             silence_ms: registration.silence_ms.unwrap_or(SILENCE_MS),
             data_version: registration.table.data_version,
             incarnation: registration.incarnation,
+            election: registration.election,
             connection: registration.connection,
             ha_address: ha_address.clone(),
         };

@@ -5,7 +5,7 @@ use quorate_protocol::remoting::body::{Claimant, TopicConfigAndMappingSerializeW
 use super::registration::Registered;
 use super::*;
 
-const NOW: i64 = 1_700_000_000_000;
+pub(super) const NOW: i64 = 1_700_000_000_000;
 const NOBODY: [u64; 0] = [];
 
 /// A broker of the group `broker` in `cluster`, as each test changes it.
@@ -20,6 +20,8 @@ fn registration(broker_id: i64, address: &str, topics: &[&str]) -> Registration 
     }
     Registration {
         member: member(address),
+        sender: Sender::default(),
+        election: None,
         broker_name: "broker".into(),
         broker_id,
         ha_address: Some(format!("{address}-ha")),
@@ -36,7 +38,7 @@ fn registration(broker_id: i64, address: &str, topics: &[&str]) -> Registration 
     }
 }
 
-fn member(address: &str) -> Member {
+pub(super) fn member(address: &str) -> Member {
     Member { cluster: "cluster".into(), address: address.into() }
 }
 
@@ -51,7 +53,7 @@ fn stale(term: i64, newest: i64) -> Registered {
 }
 
 /// Returns the members of the group in short: `0=a 1=b`.
-fn group(table: &RouteTable) -> String {
+pub(super) fn group(table: &RouteTable) -> String {
     let addrs = table.member_group("cluster", "broker").broker_addrs;
     addrs.iter().map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(" ")
 }
@@ -63,7 +65,7 @@ fn perms(table: &RouteTable, topic: &str) -> String {
     queues.iter().map(|queue| format!("{}:{}", queue.broker_name, queue.perm.0)).collect::<Vec<_>>().join(" ")
 }
 
-fn addresses(route: &TopicRouteData) -> String {
+pub(super) fn addresses(route: &TopicRouteData) -> String {
     let all = route.broker_datas.iter().flat_map(|group| &group.broker_addrs);
     all.map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(" ")
 }
@@ -76,9 +78,9 @@ fn master_and_slave_make_a_group() {
     let slave = table.register(registration(1, "s", &["T", "U", "only-here"])).unwrap();
     assert_eq!((slave.master_address.as_deref(), slave.ha_address.as_deref()), (Some("m"), Some("m-ha")));
     assert_eq!(group(&table), "0=m 1=s");
-    let route = table.route(&Topic::new("T"), false).unwrap();
+    let route = table.route(&Topic::new("T"), false, NOW).unwrap();
     assert_eq!((addresses(&route).as_str(), route.queue_datas.len()), ("0=m 1=s", 1));
-    assert!(table.route(&Topic::new("only-here"), false).is_none(), "a slave's topics do not count");
+    assert!(table.route(&Topic::new("only-here"), false, NOW).is_none(), "a slave's topics do not count");
     let info = table.cluster_info();
     assert_eq!(info.cluster_addr_table["cluster"], BTreeSet::from(["broker".to_owned()]));
 }
@@ -88,7 +90,7 @@ fn slave_that_becomes_master_keeps_one_entry() {
     let mut table = RouteTable::default();
     table.register(registration(0, "m", &["T", "U"])).unwrap();
     table.register(registration(1, "s", &[])).unwrap();
-    table.unregister("broker", &member("m"));
+    table.unregister("broker", &member("m"), NOW);
     table.register(registration(0, "s", &["T", "U"])).unwrap();
     assert_eq!(group(&table), "0=s");
 }
@@ -126,7 +128,7 @@ fn follower_of_an_older_term_does_not_take_the_id_of_another_one() {
     assert_eq!(group(&table), "1=other");
 }
 
-fn replica(broker_id: i64, address: &str, term: i64, incarnation: Option<&str>) -> Registration {
+pub(super) fn replica(broker_id: i64, address: &str, term: i64, incarnation: Option<&str>) -> Registration {
     let registration = with_version(registration(broker_id, address, &["T", "U"]), term, 1);
     Registration { incarnation: incarnation.map(str::to_owned), ..registration }
 }
@@ -149,10 +151,10 @@ fn a_forced_promotion_takes_the_route_from_its_own_predecessor_only() {
 fn announce(table: &mut RouteTable, incarnation: &str, epoch: i64, replaced: &str) {
     let claim = Claim { incarnation: incarnation.into(), epoch, replaces: vec![replaced.into()] };
     let claimant = Claimant { broker_name: "broker".into(), claim: Some(claim), ..Claimant::default() };
-    table.announce(claimant, 9, NOW).unwrap();
+    table.announce(claimant, &Sender::default(), 9, NOW).unwrap();
 }
 
-fn restarted(table: &RouteTable) -> RouteTable {
+pub(super) fn restarted(table: &RouteTable) -> RouteTable {
     RouteTable::with_owners(table.owners_after(0).unwrap().1, NOW)
 }
 
@@ -160,7 +162,6 @@ fn restarted(table: &RouteTable) -> RouteTable {
 fn a_replaced_group_stays_unrouted_without_its_successor_until_it_reclaims_the_name() {
     let mut table = RouteTable::default();
     table.register(replica(0, "a", 6, Some("old"))).unwrap();
-    assert_eq!(table.owners_after(0), None, "an ordinary group needs no file");
     announce(&mut table, "new", 5, "old");
     assert_eq!(group(&table), "");
     let mut table = restarted(&table);
@@ -177,19 +178,7 @@ fn a_replaced_group_stays_unrouted_without_its_successor_until_it_reclaims_the_n
 }
 
 #[test]
-fn a_contested_name_waits_for_its_owner_after_a_restart() {
-    let mut table = RouteTable::default();
-    table.register(replica(0, "a", 6, Some("production"))).unwrap();
-    table.register(replica(0, "x", 7, Some("staging"))).unwrap();
-    let mut table = restarted(&table);
-    for (now_ms, expected) in [(NOW + 1000, ""), (NOW + 11_000, "0=x")] {
-        table.register(Registration { now_ms, ..replica(0, "x", 7, Some("staging")) }).unwrap();
-        assert_eq!(group(&table), expected);
-    }
-}
-
-#[test]
-fn a_recreated_group_is_routed_when_the_members_of_the_old_one_are_gone() {
+fn a_recreated_group_is_routed_when_the_old_one_is_gone_and_forgotten() {
     for old in [None, Some("old")] {
         let mut table = RouteTable::default();
         table.register(replica(0, "a", 6, old)).unwrap();
@@ -201,8 +190,10 @@ fn a_recreated_group_is_routed_when_the_members_of_the_old_one_are_gone() {
                 reason.starts_with(&format!("{gone} is registered as a member of another Raft group")),
                 "{reason}"
             );
-            table.unregister("broker", &member(gone));
+            assert!(!table.forget("broker"));
+            table.unregister("broker", &member(gone), NOW);
         }
+        assert!(table.forget("broker"));
         assert_eq!(table.register(replica(0, "x", 2, Some("new"))).unwrap().ignored, None);
         assert_eq!(table.register(replica(3, "y", 2, Some("new"))).unwrap().ignored, None);
         assert_eq!(group(&table), "0=x 3=y");
@@ -235,7 +226,7 @@ fn no_member_of_a_second_group_enters_the_route() {
             table.register(replica(0, "a", 6, first)).unwrap();
             table.register(replica(2, "b", 6, first)).unwrap();
             if !has_leader {
-                table.unregister("broker", &member("a"));
+                table.unregister("broker", &member("a"), NOW);
             }
             let before = (table.cluster_info(), table.lives.len());
             for cluster in ["cluster", "staging"] {
@@ -279,7 +270,7 @@ fn a_group_can_move_to_another_cluster_one_replica_at_a_time() {
     table.register(moved).unwrap();
     assert_eq!(table.register(replica(0, "a", 6, Some("id"))).unwrap(), stale(6, 7));
     table.register(replica(1, "a", 7, Some("id"))).unwrap();
-    table.disconnected(2);
+    table.disconnected(2, NOW);
     assert_eq!(group(&table), "1=a");
 }
 
@@ -313,8 +304,8 @@ fn leader_of_the_past_never_takes_the_route_back() {
     type Change = fn(&mut RouteTable);
     let changes: [(&str, Change, &str); 5] = [
         ("nothing happened", |_| {}, "0=b 3=c"),
-        ("the new leader died", |table| drop(table.disconnected(2)), "3=c"),
-        ("the new leader stopped", |table| drop(table.unregister("broker", &member("b"))), "3=c"),
+        ("the new leader died", |table| drop(table.disconnected(2, NOW)), "3=c"),
+        ("the new leader stopped", |table| drop(table.unregister("broker", &member("b"), NOW)), "3=c"),
         (
             "the new leader follows an unknown third one",
             |table| {
@@ -359,7 +350,7 @@ fn route_never_shows_a_leader_of_a_lower_term_again() {
             match random.u32(..10) {
                 0 => leaders.push(Some(replica)),
                 1 => {
-                    table.disconnected(connections[replica]);
+                    table.disconnected(connections[replica], NOW);
                     connections[replica] = connections.iter().max().unwrap() + 1;
                 }
                 2..6 => {
@@ -418,9 +409,9 @@ fn successive_leaders_share_one_address() {
     table.register(over(2, 6)).unwrap();
     table.register(over(1, 7)).unwrap();
     assert_eq!(table.register(over(2, 6)).unwrap(), stale(6, 7));
-    table.disconnected(2);
+    table.disconnected(2, NOW);
     assert_eq!(group(&table), "0=balancer", "the address belongs to the new leader's connection");
-    table.disconnected(1);
+    table.disconnected(1, NOW);
     assert_eq!(group(&table), "");
 }
 
@@ -434,7 +425,7 @@ fn registration_over_a_connection_that_its_broker_has_left_does_not_count() {
     };
     table.register(over(2, 0)).unwrap();
     assert_eq!(table.register(over(1, 3)).unwrap(), Registered::default());
-    table.disconnected(1);
+    table.disconnected(1, NOW);
     assert_eq!((group(&table).as_str(), perms(&table, "T").as_str()), ("0=a", "broker:6"));
 }
 
@@ -442,7 +433,7 @@ fn registration_over_a_connection_that_its_broker_has_left_does_not_count() {
 #[test]
 fn master_without_a_term_follows_a_leader_that_is_gone() {
     let mut table = after_a_switch();
-    table.unregister("broker", &member("b"));
+    table.unregister("broker", &member("b"), NOW);
     table.register(registration(0, "d", &["T", "U"])).unwrap();
     assert_eq!(group(&table), "0=d 3=c");
 }
@@ -452,7 +443,7 @@ fn slave_without_a_term_keeps_no_group_out_that_begins_anew() {
     let mut table = after_a_switch();
     table.register(registration(7, "slave", &["T", "U"])).unwrap();
     for address in ["a", "b", "c"] {
-        table.unregister("broker", &member(address));
+        table.unregister("broker", &member(address), NOW);
     }
     table.register(with_version(registration(0, "a", &["T", "U"]), 1, 1)).unwrap();
     assert_eq!(group(&table), "0=a 7=slave");
@@ -472,7 +463,7 @@ fn follower_s_term_keeps_no_leader_out() {
 fn group_that_begins_anew_begins_with_any_term() {
     let mut table = after_a_switch();
     for address in ["a", "b", "c"] {
-        table.unregister("broker", &member(address));
+        table.unregister("broker", &member(address), NOW);
     }
     table.register(with_version(registration(0, "a", &["T", "U"]), 1, 1)).unwrap();
     assert_eq!(group(&table), "0=a");
@@ -528,21 +519,21 @@ fn prime_slave_stands_in_for_the_master() {
     table.register(acting(registration(2, "s2", &["T", "U"]))).unwrap();
     table.register(acting(registration(3, "s3", &["T", "U"]))).unwrap();
     assert_eq!(perms(&table, "T"), "broker:6");
-    let change = table.unregister("broker", &member("m")).unwrap();
+    let change = table.unregister("broker", &member("m"), NOW).unwrap();
     assert_eq!((change.broker_id, change.address.as_str()), (2, "s2"));
     assert_eq!((change.offline_address.as_deref(), change.tell), (Some("m"), vec!["s2".into(), "s3".into()]));
     assert_eq!(perms(&table, "T"), "broker:4");
 
     let topic = Topic::new("T");
-    assert_eq!(addresses(&table.route(&topic, false).unwrap()), "2=s2 3=s3");
-    assert_eq!(addresses(&table.route(&topic, true).unwrap()), "0=s2 3=s3");
+    assert_eq!(addresses(&table.route(&topic, false, NOW).unwrap()), "2=s2 3=s3");
+    assert_eq!(addresses(&table.route(&topic, true, NOW).unwrap()), "0=s2 3=s3");
     table.add_write_perm("broker");
-    assert_eq!(addresses(&table.route(&topic, true).unwrap()), "2=s2 3=s3", "its queues are writable");
+    assert_eq!(addresses(&table.route(&topic, true, NOW).unwrap()), "2=s2 3=s3", "its queues are writable");
     let exempt = Topic::new("rmq_sys_SYNC_BROKER_MEMBER_broker");
     let queues = table.topics[&topic].clone();
     table.topics.insert(exempt.clone(), queues);
     table.wipe_write_perm("broker");
-    assert_eq!(addresses(&table.route(&exempt, true).unwrap()), "2=s2 3=s3");
+    assert_eq!(addresses(&table.route(&exempt, true, NOW).unwrap()), "2=s2 3=s3");
 
     // While there is no master, the topics of the prime slave count, but not its permission to write.
     table.register(acting(with_version(registration(2, "s2", &["T", "U", "V"]), 0, 2))).unwrap();
@@ -575,11 +566,11 @@ fn last_member_takes_its_topics_along() {
     other.connection = 2;
     table.register(other).unwrap();
 
-    table.unregister("broker", &member("m"));
+    table.unregister("broker", &member("m"), NOW);
     assert_eq!(perms(&table, "T"), "broker:6", "a slave is left, and nobody asked for an acting master");
-    table.unregister("broker", &member("s"));
+    table.unregister("broker", &member("s"), NOW);
     assert_eq!((perms(&table, "T"), perms(&table, "U")), (String::new(), "other:6".into()));
-    assert_eq!(table.disconnected(2), []);
+    assert_eq!(table.disconnected(2, NOW), []);
     assert_eq!(table.cluster_info(), ClusterInfo::default());
     assert!(table.all_topics().topic_list.is_empty());
 }
@@ -592,10 +583,10 @@ fn closed_connection_takes_out_those_who_registered_over_it_last() {
     second.broker_name = "broker-2".into();
     table.register(second).unwrap();
     table.register(Registration { connection: 7, ..registration(0, "m", &["T", "U"]) }).unwrap();
-    table.disconnected(1);
+    table.disconnected(1, NOW);
     assert_eq!(perms(&table, "T"), "broker:6");
-    table.disconnected(1);
-    table.disconnected(7);
+    table.disconnected(1, NOW);
+    table.disconnected(7, NOW);
     assert_eq!(perms(&table, "T"), "");
 }
 
@@ -605,7 +596,7 @@ fn old_leader_that_goes_does_not_take_the_new_one_along() {
     table.register(with_version(registration(0, "old", &["T", "U"]), 1, 1)).unwrap();
     let new = Registration { connection: 2, ..with_version(registration(0, "new", &["T", "U"]), 2, 1) };
     table.register(new).unwrap();
-    table.disconnected(1);
+    table.disconnected(1, NOW);
     assert_eq!(group(&table), "0=new");
     assert!(table.lives.contains_key(&member("new")) && !table.lives.contains_key(&member("old")));
 }
@@ -720,7 +711,7 @@ fn zone_keeps_its_own_and_groups_without_master() {
         registration.filter_servers = Some(vec!["filter".into()]);
         table.register(registration).unwrap();
     }
-    let mut route = table.route(&Topic::new("T"), false).unwrap();
+    let mut route = table.route(&Topic::new("T"), false, NOW).unwrap();
     assert_eq!(route.filter_server_table.len(), 4);
     table.keep_zone(&mut route, "HERE");
     let names: Vec<_> = route.broker_datas.iter().map(|group| group.broker_name.as_str()).collect();
@@ -734,7 +725,7 @@ fn zone_keeps_its_own_and_groups_without_master() {
 fn a_group_that_spans_zones_stays_in_the_route_of_each() {
     let zones_with_queues = |table: &RouteTable| {
         let has_queues = |zone: &&str| {
-            let mut route = table.route(&Topic::new("T"), false).unwrap();
+            let mut route = table.route(&Topic::new("T"), false, NOW).unwrap();
             table.keep_zone(&mut route, zone);
             !route.queue_datas.is_empty()
         };
@@ -751,7 +742,7 @@ fn a_group_that_spans_zones_stays_in_the_route_of_each() {
         }
         assert_eq!(zones_with_queues(&table), "abc");
         assert_eq!(table.cluster_info().broker_addr_table["broker"].zone_name.as_deref(), Some("a"));
-        table.unregister("broker", &member("b"));
+        table.unregister("broker", &member("b"), NOW);
         assert_eq!(zones_with_queues(&table), without_b, "term {term}");
         table.register(in_zone(2, "b", "d")).unwrap();
         assert_eq!(zones_with_queues(&table), "acd");
@@ -770,7 +761,7 @@ fn static_topics_are_part_of_the_route() {
     };
     registration.table.topic_queue_mapping_info_map.insert(Topic::new("T"), mapping.clone());
     table.register(registration).unwrap();
-    let route = table.route(&Topic::new("T"), false).unwrap();
+    let route = table.route(&Topic::new("T"), false, NOW).unwrap();
     assert_eq!(route.topic_queue_mapping_by_broker, Some(BTreeMap::from([("broker".into(), mapping)])));
-    assert_eq!(table.route(&Topic::new("U"), false).unwrap().topic_queue_mapping_by_broker, None);
+    assert_eq!(table.route(&Topic::new("U"), false, NOW).unwrap().topic_queue_mapping_by_broker, None);
 }

@@ -7,6 +7,7 @@ mod listener;
 mod resolver;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::net::SocketAddr;
 
@@ -16,6 +17,7 @@ pub use connector::{
 };
 pub use fake_dns::Dns;
 pub use listener::Listener;
+pub use trust::{Trust, protected_mode_error};
 
 /// Returns `host:port`, with brackets around an IPv6 address.
 pub fn join(host: &str, port: u16) -> String {

@@ -1,7 +1,7 @@
 //! The calling end: one connection for each address, opened when it is needed.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl ClientSecurity {
 
 /// Calls brokers and name servers. Clones share their connections; the last one to go closes them.
 #[derive(Debug, Clone)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<Inner>, Option<IpAddr>);
 
 #[derive(Debug)]
 struct Inner {
@@ -142,7 +142,13 @@ impl Client {
     }
 
     pub(crate) fn with_security(config: ClientConfig, security: ClientSecurity) -> Self {
-        Self(Arc::new(Inner { config, security, slots: Mutex::new(HashMap::new()) }))
+        Self(Arc::new(Inner { config, security, slots: Mutex::new(HashMap::new()) }), None)
+    }
+
+    /// Returns a client with the same connections, whose calls name `client` as their origin; see [`Command::relay_for`].
+    #[must_use]
+    pub fn relaying_for(&self, client: IpAddr) -> Self {
+        Self(Arc::clone(&self.0), Some(client))
     }
 
     /// Sends a request to `address` (`host:port`) and waits for its answer, whatever its code; `within` bounds all of
@@ -160,9 +166,12 @@ impl Client {
     pub async fn call_over(
         &self,
         address: &str,
-        request: Command,
+        mut request: Command,
         within: Duration,
     ) -> Result<(Connection, Command), CallError> {
+        if let Some(client) = self.1 {
+            request.relay_for(client);
+        }
         let deadline = Instant::now() + within;
         let late = |_| CallError::Timeout { address: address.to_owned(), after: within };
         let connection = timeout_at(deadline, self.connection(address)).await.map_err(late)??;

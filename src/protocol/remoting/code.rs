@@ -238,6 +238,8 @@ codes! {
         AnnounceClaim = 30070 "ANNOUNCE_CLAIM",
         GetClaims = 30071 "GET_CLAIMS",
         RaftClaimName = 30072 "RAFT_CLAIM_NAME",
+        AssignName = 30073 "ASSIGN_NAME",
+        ForgetName = 30074 "FORGET_NAME",
         GetRetentionStatus = 30075 "GET_RETENTION_STATUS",
         AcceptRetention = 30076 "ACCEPT_RETENTION",
         PreviewPurge = 30077 "PREVIEW_PURGE",

@@ -173,7 +173,19 @@ pub struct Command {
 /// Room that is made at once for the texts of a header.
 const HEADER_BYTES: usize = 256;
 
+/// The ext field with the addresses for which a request was relayed, separated by commas. It is not signed, and grants nothing.
+pub const RELAYED_FOR: &str = "quorateRelayedFor";
+
 impl Command {
+    /// Records that the sender passes this request on for `client`, so that protected mode judges that address too.
+    pub fn relay_for(&mut self, client: std::net::IpAddr) {
+        let list = match self.ext_fields.get(RELAYED_FOR) {
+            Some(earlier) => format!("{client},{earlier}"),
+            None => client.to_string(),
+        };
+        self.ext_fields.set(RELAYED_FOR, &list);
+    }
+
     const RESPONSE: i32 = 1;
     const ONEWAY: i32 = 2;
     /// The ext field of a one-way request that was forwarded as a two-way one.

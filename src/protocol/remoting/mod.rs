@@ -25,7 +25,7 @@ pub mod wrong_port;
 pub use body::Body;
 pub use client::{Client, ClientConfig, ClientSecurity};
 pub use code::{RequestCode, ResponseCode};
-pub use command::{Command, HeaderError, Language, RpcFields, SerializeType, version};
+pub use command::{Command, HeaderError, Language, RELAYED_FOR, RpcFields, SerializeType, version};
 pub use connection::{Answer, CallError, Connection, Service, backlog, proxy};
 pub use ext_fields::ExtFields;
 pub use server::{Observer, Server, ServerConfig};

@@ -12,7 +12,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha1::Sha1;
 use subtle::ConstantTimeEq;
 
-use super::command::{Command, Language, version};
+use super::command::{Command, Language, RELAYED_FOR, version};
 use super::header::idempotence::{REPLAY_MS, SEND_ID};
 
 /// The ext field that names the user.
@@ -128,8 +128,9 @@ fn unsigned_field(request: &Command) -> Option<&'static str> {
 }
 
 fn compute(request: &Command, secret: &Secret, unsigned: Option<&str>) -> [u8; SIGNATURE_BYTES] {
-    // A gateway adds its two fields to requests that are already signed.
-    let is_signed = |key: &str| !matches!(key, SIGNATURE | SEND_ID | REPLAY_MS) && Some(key) != unsigned;
+    // A gateway adds its fields to requests that are already signed.
+    let is_signed =
+        |key: &str| !matches!(key, SIGNATURE | SEND_ID | REPLAY_MS | RELAYED_FOR) && Some(key) != unsigned;
     let mut fields = Vec::with_capacity(request.ext_fields.len());
     fields.extend(request.ext_fields.iter().filter(|(key, _)| is_signed(key)));
     // Most keys of a send are one letter, so the first byte usually decides.

@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use quorate_base::env::{lock, spawn, spawn_blocking};
 use quorate_base::model::PhysicalOffset;
 use quorate_protocol::net::{Listener, descriptors};
@@ -39,6 +40,9 @@ const GATHER: Duration = Duration::from_millis(5);
 const REPAIR_POLL: Duration = Duration::from_millis(50);
 /// Pause before those that are left are counted again.
 const LEFT_LOOK: Duration = Duration::from_millis(10);
+
+/// Decides whether a peer may connect to the HA port.
+pub type SlaveGate = Arc<dyn Fn(SocketAddr) -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// The slaves that are connected to this broker.
 #[derive(Debug)]
@@ -127,16 +131,16 @@ impl Slaves {
         settings: HaSettings,
         given: PhysicalOffset,
     ) -> io::Result<Arc<Self>> {
-        Self::serve_with(store, listener.into(), settings, given, None)
+        Self::serve_with(store, listener.into(), settings, given, (None, None))
     }
 
-    /// Like [`Slaves::serve`], for the slaves that `auth` admits.
+    /// Like [`Slaves::serve`], for the slaves that `auth` and `gate` admit.
     pub fn serve_with(
         store: Arc<Store>,
         listener: Listener,
         settings: HaSettings,
         given: PhysicalOffset,
-        auth: Option<Arc<PeerAuth>>,
+        (auth, gate): (Option<Arc<PeerAuth>>, Option<SlaveGate>),
     ) -> io::Result<Arc<Self>> {
         // A power failure may have shortened the log.
         acknowledged::limit(&store, store.log().committed())?;
@@ -162,7 +166,7 @@ impl Slaves {
                     }
                 };
                 tokio::select! {
-                    () = Arc::clone(&slaves).accept(listener, auth) => {}
+                    () = Arc::clone(&slaves).accept(listener, auth, gate) => {}
                     () = syncing => {}
                 }
             }
@@ -293,25 +297,36 @@ impl Slaves {
         acked.filter(|acked| *acked != NOTHING && end.0.saturating_sub(*acked) < gap_max).count()
     }
 
-    async fn accept(self: Arc<Self>, mut listener: Listener, auth: Option<Arc<PeerAuth>>) {
-        if let Some(auth) = auth {
-            // An Apache RocketMQ slave may be silent for a heartbeat interval before its first report.
-            let mut admitted = std::pin::pin!(auth.incoming(listener, Port::Ha, self.settings.housekeeping));
-            while let Some((link, address)) = admitted.next().await {
-                if let Err(error) = self.admit(link, address) {
-                    warn!(peer = %address, %error, "cannot serve a slave");
+    async fn accept(
+        self: Arc<Self>,
+        listener: Listener,
+        auth: Option<Arc<PeerAuth>>,
+        gate: Option<SlaveGate>,
+    ) {
+        let is_open = auth.is_none();
+        let admit = move |socket, address| {
+            let (auth, gate) = (auth.clone(), gate.clone());
+            async move {
+                if let Some(gate) = gate
+                    && !gate(address).await
+                {
+                    return Ok(None);
                 }
+                let is_reserved = descriptors::is_reserved(&socket);
+                let link = match auth {
+                    Some(auth) => auth.admit(socket, address, Port::Ha).await?,
+                    None => Some(Stream::Plain(socket)),
+                };
+                Ok(link.map(|link| (link, address, is_reserved)))
             }
-            return;
-        }
-        loop {
-            let (socket, address) = listener.accept_essential().await;
-            // Without authentication, anything that connects counts as a slave.
-            if descriptors::is_reserved(&socket) && self.lock().slaves.len() >= descriptors::STRANGERS_MAX {
+        };
+        // An Apache RocketMQ slave may be silent for a heartbeat interval before its first report.
+        let mut admitted = std::pin::pin!(peer_auth::admitted(listener, self.settings.housekeeping, admit));
+        while let Some((link, address, is_reserved)) = admitted.next().await {
+            // Without authentication, anything that connects from a trusted address counts as a slave.
+            if is_open && is_reserved && self.lock().slaves.len() >= descriptors::STRANGERS_MAX {
                 descriptors::warn_of_shortage();
-                continue;
-            }
-            if let Err(error) = self.admit(Stream::Plain(socket), address) {
+            } else if let Err(error) = self.admit(link, address) {
                 warn!(peer = %address, %error, "cannot serve a slave");
             }
         }

@@ -26,7 +26,7 @@ mod tests;
 
 use std::time::Duration;
 
-pub use master::{Copied, SlaveStatus, Slaves};
+pub use master::{Copied, SlaveGate, SlaveStatus, Slaves};
 pub use slave::{CopyStatus, MasterLog, Slave};
 
 /// Bytes in front of each piece of the log.

@@ -116,6 +116,11 @@ impl PeerAuth {
         Ok(Arc::new(Self { keys, enforces, acceptor, connector, encrypts, ha_mode, is_listed, report }))
     }
 
+    /// Returns whether a peer without the secret is rejected.
+    pub fn enforces(&self) -> bool {
+        self.enforces
+    }
+
     /// Returns whether an outgoing connection tries TLS.
     fn encrypts(&self, port: Port) -> bool {
         match (port, self.ha_mode) {
@@ -228,7 +233,12 @@ impl PeerAuth {
     }
 
     /// Returns the connection if the peer is admitted.
-    async fn admit(&self, mut socket: TcpStream, peer: SocketAddr, port: Port) -> io::Result<Option<Link>> {
+    pub(super) async fn admit(
+        &self,
+        mut socket: TcpStream,
+        peer: SocketAddr,
+        port: Port,
+    ) -> io::Result<Option<Link>> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
             return Ok(None);

@@ -36,8 +36,8 @@ pub fn message(data: &[u8]) {
             ))
         }),
         1 => converted(data, |response: wire::VoteResponse| {
-            let known = raft::VoteResponse::<Types>::try_from(response).ok()?;
-            Some((response, known.into()))
+            let known = raft::VoteResponse::<Types>::try_from(response.clone()).ok()?;
+            Some((wire::VoteResponse { seen: Vec::new(), ..response }, known.into()))
         }),
         2 => converted(data, |request: wire::AppendRequest| {
             let known = wire::append_entries(request.clone(), stored_entry).ok()?;

@@ -116,7 +116,9 @@ impl Group {
             }
         };
         let OpenedEntries { store, log: entries, committer, .. } = opened;
-        let restrictions = Arc::new(Restrictions::open(&settings, &files, &store, lost).map_err(failed)?);
+        let restrictions = Arc::new(
+            Restrictions::open(&settings, &files, (&store, replica.identity), lost).map_err(failed)?,
+        );
         let required_start = files.required_start();
         let maintenance = Threads::start(&store)?;
         let (files, entries) = (Arc::new(files), Arc::new(entries));
@@ -134,6 +136,7 @@ impl Group {
         let (strand, timing) = (Strand::default(), Timing::new(settings.heartbeat(), settings.lease()));
         let connections = Connections::new(who.clone(), timing, sockets, strand.clone())
             .with_store(&shared.store)
+            .with_witness(restrictions.reversion.witness.clone())
             .with_clock(shared.clock.clone())
             .with_links(links);
         let (role, published) = watch::channel(Role::Follower { term: Term(0), leader: None });
@@ -304,6 +307,7 @@ impl Group {
             |group| Box::pin(group.features.reach_oldest(group.started(), &group.contact)),
             |group| Box::pin(divergence::search(&group.context, &group.contact, &group.restrictions)),
             |group| Box::pin(group.restrictions.resolve_tail_cut(&group.context, group.started())),
+            |group| Box::pin(group.restrictions.resolve_reversions(&group.context, group.started())),
         ]);
         self.spawn(
             &self.strand,
@@ -391,6 +395,10 @@ impl Group {
             if let Err(error) = raft.shutdown().await {
                 error!(%error, "Raft did not shut down cleanly");
             }
+        }
+        if self.context.raft().is_some() {
+            // The housekeeping has logged an error.
+            let _ = self.restrictions.save(&self.context).await;
         }
         let closed = self.stop_tasks(|shared| {
             if rebuild::schedule_if_due(shared)? {

@@ -30,7 +30,7 @@ mod types;
 pub(super) use group::{Group, Start};
 pub use inspect::{SavedReplica, snapshot_content};
 pub use membership::{Tail, TakeoverPlan};
-pub use promote::{CONVERTED_FILE, Founder, Promotion};
+pub use promote::{CONVERTED_FILE, Founder, Promotion, STORE_KEY_FILE};
 pub use recovery::scrub;
 pub use restore::{Restoration, RestoreTarget, snapshot_end, snapshot_history};
 pub(super) use transport::{Links, Sockets};

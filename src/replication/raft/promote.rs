@@ -36,6 +36,9 @@ const DERIVED_BYTES: u64 = 60;
 /// A file in the source store with one line per conversion: the name under which that group's lineage replaces the store.
 pub const CONVERTED_FILE: &str = "converted";
 
+/// A file in a store with the secret by which name servers recognize its broker. A converted store inherits it.
+pub const STORE_KEY_FILE: &str = "storekey";
+
 /// The first member of the new group.
 #[derive(Debug, Clone)]
 pub struct Founder {
@@ -123,6 +126,10 @@ impl Promotion {
         let directory =
             NewStore::create(to, self.bytes_needed(), &self.config, &self.disk).map_err(not_created)?;
         self.export.copy_tables(directory.path())?;
+        if let Ok(key) = self.disk.read(&self.config.root.join(STORE_KEY_FILE)) {
+            let copy = directory.path().join(STORE_KEY_FILE);
+            self.disk.replace_without_backup(&copy, &key).map_err(failed("write", &copy))?;
+        }
         let mut replica = self.prepare(directory, founder).map_err(failed("prepare", to))?;
         // A term begins with a blank entry.
         let blank = Entry { log_id: log_id(TERM, 1), payload: Payload::Blank };

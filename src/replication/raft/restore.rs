@@ -66,7 +66,7 @@ impl Restoration {
         let snapshot =
             snapshot.as_ref().map(decode_snapshot).transpose().map_err(failed("create", &target.to))?;
         // The log can contain passwords.
-        let disk = Disk::real().private();
+        let disk = Disk::real();
         // A segment is allocated as a whole, and the next one early.
         let needed = (log_bytes + 2 * target.store.segment_bytes, log_bytes / 100 * DERIVED_PERCENT);
         let directory =

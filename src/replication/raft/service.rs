@@ -1,12 +1,14 @@
 //! This replica's side of the Raft port: Hello, the checks that precede openraft's, and reads by other replicas.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::raft::AppendEntriesRequest;
 use quorate_base::env::Spool;
+use quorate_protocol::net::protected_mode_error;
 use quorate_safety::{Act, Rule};
 
 use super::context::Context;
@@ -78,6 +80,7 @@ impl Local for Service {
                 // Read first: the log of a leader has every committed entry from then on.
                 leader_term: context.leader_term().map_or(0, |term| term.0),
                 last: context.log.last().map(Into::into),
+                term: context.log.term(),
             }),
             supported_feature_level: self.features.supported().0,
             vacancy: self.early_election.vacancy(),
@@ -87,7 +90,56 @@ impl Local for Service {
             zone: self.addresses.zone(context.id()).unwrap_or_default(),
             fenced: self.fence.report(),
             divergence: context.divergence(),
+            mark: self.restrictions.reversion.mark(context).map(Into::into),
+            seen: self.seen(from),
         }
+    }
+
+    fn check_origin<'a>(
+        &'a self,
+        origin: IpAddr,
+        target: &'a wire::Target,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let settings = &self.context.settings;
+            let Some(trust) = &settings.trust else { return Ok(()) };
+            let membership = self.context.newest_membership();
+            let mut addresses = Vec::from_iter(settings.peers.iter().map(|peer| peer.address.clone()));
+            addresses.extend(membership.nodes().map(|(_, member)| member.raft_address.clone()));
+            // Only members learn the identity of a store, so one that has moved or is behind NAT proves itself by that.
+            let is_secret = |identity: u128| {
+                let is_member = membership.nodes().any(|(_, member)| member.identity == identity);
+                (is_member || identity == self.context.identity()) && !self.fence.is_published(identity)
+            };
+            let named = [&target.from_identity, &target.to_identity].into_iter();
+            let named = named.chain(target.seen.iter().map(|mark| &mark.identity));
+            let has_proof = named.filter_map(|bytes| wire::identity_from_bytes(bytes).ok()).any(is_secret);
+            if has_proof || trust.admits(origin, &addresses).await {
+                return Ok(());
+            }
+            let error = protected_mode_error("broker", "a Raft connection", origin);
+            Err(format!(
+                "{error}; a new replica is admitted after mqadmin addPeer -g {} -i n{} -p HOST:PORT",
+                settings.group, target.from
+            ))
+        })
+    }
+
+    /// The members of a replaced group must learn that they are fenced.
+    fn hello_to_stranger(&self, target: &wire::Target) -> Option<HelloResponse> {
+        let fenced = vec![target.from_identity.clone()];
+        self.fence
+            .report()
+            .contains(&target.from_identity)
+            .then(|| HelloResponse { fenced, ..HelloResponse::default() })
+    }
+
+    fn compare(&self, target: &wire::Target) {
+        self.restrictions.reversion.witness.compare(wire::marks(&target.seen));
+    }
+
+    fn seen(&self, id: u64) -> Vec<wire::Mark> {
+        wire::seen(&self.restrictions.reversion.witness, id)
     }
 
     fn admit(&self, target: &wire::Target) -> Result<(), String> {
@@ -101,6 +153,7 @@ impl Local for Service {
                  to continue with this one"
             ),
             Rule::FencedSender => format!("the store of n{from} is fenced, because n{to} belongs to a later incarnation"),
+            Rule::Reverted => format!("the store of n{to} has gone back in time, and it waits for all voters; see mqadmin health"),
             _ => self.context.divergence().unwrap_or_default(),
         })
     }

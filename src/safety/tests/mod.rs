@@ -31,6 +31,7 @@ enum Kind {
     LoseSegments,
     LoseDisk,
     Revert,
+    OldImage,
     PromoteByForce,
 }
 
@@ -103,6 +104,8 @@ const REVERT: Scenario = Scenario {
     bounds: [[1, 1, 0, 2], [2, 1, 0, 2]],
     ..THREE
 };
+const OLD_IMAGE: Scenario =
+    Scenario { name: "old image", faults: &[Kind::OldImage], bounds: [[2, 1, 0, 1], [2, 1, 0, 2]], ..THREE };
 const FORCE: Scenario = Scenario {
     name: "forced promotion",
     faults: &[Kind::PromoteByForce],
@@ -119,7 +122,7 @@ const FORCE_STANDBY: Scenario = Scenario {
     bounds: [[1, 0, 2, 1], [2, 1, 2, 1]],
     ..THREE
 };
-const SCENARIOS: [Scenario; 11] = [
+const SCENARIOS: [Scenario; 12] = [
     REJOIN,
     REPLACE,
     TRUNCATE,
@@ -129,6 +132,7 @@ const SCENARIOS: [Scenario; 11] = [
     INCOMPLETE,
     LEASE,
     REVERT,
+    OLD_IMAGE,
     FORCE,
     FORCE_STANDBY,
 ];
@@ -210,7 +214,7 @@ impl Model for Check {
             steps.extend((elections > 0).then_some(Step::Campaign(store)));
             steps.extend(own.grant.map(|_| Step::ExpireGrant(store)));
             steps.extend(own.barrier.or(own.tail_bound).map(|_| Step::Lift(store)));
-            if own.tail_bound.is_some() {
+            if own.tail_bound.is_some() || own.is_reverted {
                 let subsets = (0..=hosts).filter(|subset| subset & (bit(store) | !hosts) == 0);
                 steps.extend(subsets.map(|subset| Step::Survey(store, subset)));
             }
@@ -228,6 +232,7 @@ impl Model for Check {
                     Kind::LoseDisk => add(Fault::LoseDisk),
                     Kind::PromoteByForce => add(Fault::PromoteByForce),
                     Kind::Revert => lens.for_each(|len| add(Fault::Revert { len })),
+                    Kind::OldImage => (2..=own.log.len()).for_each(|len| add(Fault::OldImage { len })),
                     Kind::Truncate => lens.for_each(|len| {
                         [false, true]
                             .into_iter()
@@ -281,6 +286,10 @@ fn each_rule_is_needed() {
         without!(FencedSender, _, FORCE),
         without!(FencedSender, _, FORCE_STANDBY),
         without!(Diverged, _, REVERT),
+        without!(Reverted, Act::Respond { .. }, OLD_IMAGE),
+        without!(Reverted, Act::Campaign { .. } | Act::CountVote, OLD_IMAGE),
+        without!(Reverted, Act::TrustLeader { .. }, OLD_IMAGE),
+        without!(Barrier, Act::Vote { .. }, OLD_IMAGE),
         without!(ForeignMembership, _, REJOIN),
         without!(Lease, Act::Vote { .. }, LEASE),
         without!(Lease, Act::Campaign { .. }, LEASE),

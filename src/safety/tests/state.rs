@@ -39,6 +39,8 @@ pub(super) struct Store {
     pub(super) has_restarted: bool,
     pub(super) lacks_segments: bool,
     pub(super) is_diverged: bool,
+    /// It has returned from an old image. Each request and each vote of another store tells it so.
+    pub(super) is_reverted: bool,
     /// It does not open until it is rebuilt.
     pub(super) is_corrupt: bool,
     pub(super) is_lost: bool,
@@ -64,6 +66,7 @@ impl Store {
             tail_bound: self.tail_bound,
             may_have_lease: self.has_restarted && self.grant.is_some(),
             is_diverged: self.is_diverged,
+            is_reverted: self.is_reverted,
         }
     }
 }

@@ -22,7 +22,7 @@ pub(super) enum Step {
     /// A store receives the next entry, or a heartbeat, from the leader of an election.
     Append(usize, usize),
     Fault(usize, Fault),
-    /// A store with a truncated tail gets responses from these stores.
+    /// A store with a truncated tail, or a reverted one, gets responses from these stores.
     Survey(usize, Stores),
     /// A store sets its log aside after a response from another.
     Rebuild(usize, usize),
@@ -41,8 +41,12 @@ pub(super) enum Fault {
     Corrupt,
     LoseSegments,
     LoseDisk,
-    /// The log is shorter, and nothing shows it: an outdated copy, or a power failure without `SYNC_FLUSH`.
+    /// The log is shorter, and nothing shows it: an old image that no survivor can recognize, or a power failure without `SYNC_FLUSH`.
     Revert {
+        len: usize,
+    },
+    /// The store returns to when its log had this length, with the vote of that time. The others have seen it later.
+    OldImage {
         len: usize,
     },
     PromoteByForce,
@@ -330,13 +334,22 @@ impl Run {
                 (own.committed, own.imaged) = (own.committed.min(len), own.imaged.min(len));
                 self.group.has_silent_loss = true;
             }
+            Fault::OldImage { len } => {
+                own.log.truncate(len);
+                (own.term, own.is_reverted) = (u8::try_from(own.log.last()?.term).unwrap(), true);
+                (own.voted_for, own.barrier, own.tail_bound) = (None, None, None);
+                (own.committed, own.imaged) = (own.committed.min(len), own.imaged.min(len));
+            }
             Fault::PromoteByForce => {
                 ensure(!was_leader && own.barrier.is_none() && self.group.fenced == 0)?;
                 self.promote_by_force(store);
             }
         }
         // No rule can keep an entry whose only copy among the voters is destroyed. The earlier rebuilds must have left one, though.
-        let is_damage = matches!(fault, Fault::Truncate { .. } | Fault::Corrupt | Fault::LoseDisk);
+        let is_damage = matches!(
+            fault,
+            Fault::Truncate { .. } | Fault::OldImage { .. } | Fault::Corrupt | Fault::LoseDisk
+        );
         let had_copies = fault == Fault::LoseDisk && self.is_only_damage(store);
         ensure(!is_damage || had_copies || self.has_copies_on_voters())
     }
@@ -350,7 +363,7 @@ impl Run {
 
     /// Returns whether the group has several voters, and no other store has lost entries by a fault.
     fn is_only_damage(&self, store: usize) -> bool {
-        let is_intact = |it: &Store| it.runs() && it.tail_bound.is_none();
+        let is_intact = |it: &Store| it.runs() && it.tail_bound.is_none() && !it.is_reverted;
         self.group.stores[store].log.membership().voters.count_ones() > 1
             && each(!bit(store)).all(|other| is_intact(&self.group.stores[other]))
     }
@@ -376,7 +389,7 @@ impl Run {
         });
     }
 
-    /// Follows the longest log that it finds to the members of that log, as `recovery/tail_cut.rs` does.
+    /// Follows the longest log that it finds to the members of that log, as `recovery/survey.rs` does.
     fn survey(&mut self, store: usize, responding: Stores) -> Option<()> {
         let Group { stores, .. } = &self.group;
         ensure(stores[store].runs() && each(responding).all(|other| stores[other].runs()))?;
@@ -409,8 +422,15 @@ impl Run {
                 }
             }
         };
+        let term = each(responding).map(|other| stores[other].term).max()?;
         let own = &mut self.group.stores[store];
         own.tail_bound = own.tail_bound.min(bound);
+        if std::mem::take(&mut own.is_reverted) {
+            own.barrier = own.barrier.max(bound.filter(|_| bound > own.log.last()));
+            if own.term < term {
+                (own.term, own.voted_for) = (term, None);
+            }
+        }
         Some(())
     }
 

@@ -73,7 +73,7 @@ impl StoreDirectory {
         let path = self.root.join(GATE);
         if !path.exists() && self.root.join("raft").exists() && check_format(&self.root, &self.disk).is_ok() {
             // A full disk must not prevent the start.
-            let _ = self.disk.clone().private().open(&path, true);
+            let _ = self.disk.open(&path, true);
         }
         let gate = match self.disk.lock_for_reading(&path) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(error),
@@ -166,7 +166,7 @@ impl StoreDirectory {
         path.parent().map_or(Ok(()), |parent| self.create(parent, false))?;
         let owner = Owner::nearest(&self.root.join("lock"))?;
         match is_file {
-            true => drop(self.disk.clone().private().open(path, true)?),
+            true => drop(self.disk.open(path, true)?),
             false => self.disk.make_folder(path)?,
         }
         owner.give(path)

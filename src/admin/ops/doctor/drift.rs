@@ -32,7 +32,7 @@ pub(super) async fn find(session: &Session, groups: &[BrokerGroup]) -> Vec<Findi
                     DRIFT,
                     &brokers.broker_name,
                     format!("the group was not compared with the others: {error:#}"),
-                    "Use credentials that may list topics, consumer groups and users.",
+                    "Use a trusted address, or credentials that may list topics, consumer groups and users.",
                 )),
             }
         }

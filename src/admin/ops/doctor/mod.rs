@@ -6,6 +6,7 @@ mod lag;
 mod passwords;
 mod placement;
 mod rules;
+mod security;
 mod settings;
 mod standbys;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use super::health::survey::{Scope, Survey};
 use super::health::{connections, limits, retention};
 use crate::client::Session;
 
-const CHECKS: [&str; 20] = [
+const CHECKS: [&str; 21] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -50,6 +51,7 @@ const CHECKS: [&str; 20] = [
     retention::RETENTION,
     connections::CONNECTIONS,
     lag::LAG,
+    security::SECURITY,
 ];
 
 /// The result of [`examine`].
@@ -78,6 +80,7 @@ pub(crate) async fn examine(session: &Session, scope: &Scope) -> Result<Diagnosi
     findings.extend(drift::find(session, &survey.groups).await);
     findings.extend(connections::find(session, &survey, None).await);
     findings.extend(passwords::find(session).await);
+    findings.extend(security::of_name_servers(session, &survey.groups).await);
     let (lag_notes, lags): (Vec<_>, _) =
         lag::find(session, scope).await.into_iter().partition(|finding| finding.severity == Severity::Note);
     findings.extend(lags);
@@ -110,6 +113,7 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
         findings.extend(health::of_group(survey, group, scope));
         findings.extend(rules::fault_tolerance(group));
         findings.extend(rules::feature_level(group));
+        findings.extend(security::of_group(group));
         findings.extend(drift::draining(group));
         findings.extend(placement::zones(group));
         findings.extend(placement::maintenance(group));

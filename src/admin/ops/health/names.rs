@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::model::migration::Phase;
 use quorate_client::Standing;
-use quorate_protocol::remoting::body::{Claimant, FormerOwner, RaftStatus};
+use quorate_protocol::remoting::body::Claimant;
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error, Warning};
@@ -29,17 +28,6 @@ pub(super) fn conflicts(survey: &Survey, group: &BrokerGroup) -> Vec<Finding> {
         ));
     }
     let claims = || survey.claims.iter().filter_map(|by_name| by_name.get(name));
-    if let Some(former) = claims()
-        .flat_map(|claims| &claims.displaced)
-        .find(|former| leader.is_some_and(|status| !continues(status, former)))
-    {
-        let problem = format!(
-            "the name belonged to {}, which was down when this group took it; consumers miss the messages stored there",
-            former.address
-        );
-        let remedy = "To keep them, stop this group and start that broker. To give them up, run mqadmin claimName -b at this group.";
-        findings.push(Warning.finding(NAME_CONFLICT, name, problem, remedy));
-    }
     let leaders = group.replicas().filter(|(_, status)| status.is_leader());
     let mut routed = BTreeSet::from_iter(leaders.filter_map(|(_, status)| status.incarnation.as_deref()));
     routed.extend(claims().filter_map(|claims| claims.routed_incarnation.as_deref()));
@@ -54,7 +42,7 @@ pub(super) fn conflicts(survey: &Survey, group: &BrokerGroup) -> Vec<Finding> {
         let is_owner =
             claimant.claim.as_ref().is_some_and(|claim| routed.contains(claim.incarnation.as_str()));
         // A group that has just started announces its claim before it registers.
-        !is_owner && (claimant.unrouted.is_some() || !routed.is_empty())
+        !is_owner && (claimant.unrouted.is_some() || (!routed.is_empty() && !claimant.is_master))
     };
     let others = claims().flat_map(|claims| &claims.claimants).filter(is_other);
     for (address, other) in BTreeMap::from_iter(others.map(|other| (&other.address, other))) {
@@ -78,14 +66,4 @@ pub(super) fn conflicts(survey: &Survey, group: &BrokerGroup) -> Vec<Finding> {
         findings.push(severity.finding(NAME_CONFLICT, format!("{name} {address}"), problem, remedy));
     }
     findings
-}
-
-/// Returns whether a group has the messages of the former owner, or an operator has given them up since that owner left.
-fn continues(status: &RaftStatus, former: &FormerOwner) -> bool {
-    let lineage = status.lineage.clone().unwrap_or_default();
-    let is_converted = lineage.parent.is_none() && !lineage.replaces.is_empty();
-    is_converted
-        || lineage.epoch > former.seen_ms
-        || former.incarnation.as_ref().is_some_and(|own| lineage.replaces.contains(own))
-        || status.migration.as_ref().is_some_and(|migration| migration.phase != Phase::None)
 }

@@ -55,6 +55,7 @@ impl Call {
             forwarded_in: None,
             awaits_response: true,
             time_left: None,
+            stranger: None,
         };
         if broker.context.access.is_enabled() {
             peer.connection().charge_to(caller.holder, false).map_err(Error::busy)?;

@@ -39,9 +39,7 @@ pub(super) async fn send_message(
     let (first, origin, config) = (&messages[0], call.origin(), call.context().config());
     let selector = match &first.message_group {
         Some(name) => Selector::MessageGroup(name),
-        None if origin.send_id.is_some() || config.enable_idempotent_send => {
-            Selector::MessageId { id: &first.id, is_replay: origin.replay_ms.is_some() }
-        }
+        None if origin.send_id.is_some() || config.enable_idempotent_send => Selector::MessageId(&first.id),
         None => Selector::RoundRobin,
     };
     let mut freshness = Freshness::Cached;
@@ -51,7 +49,12 @@ pub(super) async fn send_message(
             check_type(&topic, expected, first.message_type)?;
         }
         let is_cached = std::mem::replace(&mut freshness, Freshness::Current) == Freshness::Cached;
-        let Some((group, queue_id)) = queue_selector::select(call, &routed.route, selector) else {
+        let is_replay = origin.replay_ms.is_some();
+        // A pin does not say whether it stems from a partial route.
+        let is_placeable = first.message_group.is_none() || !routed.route.is_partial;
+        let pin = if is_placeable { queue_selector::pinned(call, &routed.route, is_replay)? } else { None };
+        let route = (pin.as_ref().unwrap_or(&routed.route), pin.is_some());
+        let Some((group, queue_id)) = queue_selector::select(call, route, selector, is_replay) else {
             if is_cached {
                 continue;
             }
@@ -63,7 +66,9 @@ pub(super) async fn send_message(
                 format!("topic {topic} has no writable queue; check its perm"),
             ));
         };
-        if group.outage.is_some() && is_cached {
+        let outage =
+            routed.route.groups.iter().find(|known| known.name == group.name).and_then(|known| known.outage);
+        if outage.is_some() && is_cached {
             continue;
         }
         let pinned = |problem: &str| {
@@ -72,7 +77,7 @@ pub(super) async fn send_message(
                 "{problem}; the orderTopicConf of topic {topic} keeps this message in the broker group {name:?}"
             )
         };
-        match group.outage {
+        match outage {
             Some(Outage::ReadOnly) => {
                 return Err(Status::new(Code::Forbidden, pinned("the queue is not writable")));
             }
@@ -90,7 +95,7 @@ pub(super) async fn send_message(
         match origin.run(&group.name, &send).await {
             // The topic or the queue is gone, or the group is draining. Nothing was stored.
             Err(Error::TopicNotExist(_) | Error::InvalidParameter(_) | Error::Draining(_)) if is_cached => {}
-            Err(Error::Unavailable(reason)) if group.outage.is_some() => {
+            Err(Error::Unavailable(reason)) if outage.is_some() => {
                 return Err(Error::Unavailable(pinned(&reason)).into());
             }
             Err(error @ Error::Throttled { delay, .. }) => {

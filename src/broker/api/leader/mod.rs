@@ -122,7 +122,7 @@ impl Origin<'_> {
             if is_own {
                 return self.forward(&self.broker.forward, true, served, operation).await;
             }
-            let group = self.broker.remote_groups.get(group, self.deadline).await?;
+            let group = self.broker.remote_groups.get(group, &self.broker.routes, self.deadline).await?;
             self.forward(&group.forward, group.deduplicates(), served, operation).await
         })
         .await

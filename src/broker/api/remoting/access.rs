@@ -7,7 +7,7 @@ use quorate_auth::audit::{PendingChange, Stage, Subject};
 use quorate_auth::{Denied, Principal};
 use quorate_protocol::remoting::header::idempotence::{RECONNECTING, REPLAY_MS, SEND_ID};
 use quorate_protocol::remoting::signature::{self, CREDENTIAL_FIELDS};
-use quorate_protocol::remoting::{Answer, Command, Connection, RequestCode};
+use quorate_protocol::remoting::{Answer, Command, Connection, RELAYED_FOR, RequestCode};
 use quorate_requests::permission::Need;
 use quorate_requests::{Served, lookup};
 
@@ -109,7 +109,7 @@ fn authenticate(context: &Context, connection: &Connection, request: &Command) -
 
 /// Fields that change how a request is routed, or for whom it runs. Those of a gateway grant nothing.
 fn is_peer_field(key: &str) -> bool {
-    key.starts_with("quorate") && ![SEND_ID, REPLAY_MS, RECONNECTING].contains(&key)
+    key.starts_with("quorate") && ![SEND_ID, REPLAY_MS, RECONNECTING, RELAYED_FOR].contains(&key)
 }
 
 struct Check<'a> {

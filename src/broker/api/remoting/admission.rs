@@ -1,12 +1,12 @@
 //! Decides whether a request runs, and for whom. The later stages use the result instead of deriving it again.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use quorate_auth::audit::{PendingChange, Subject};
 use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::{Answer, Body, Command, Connection};
-use quorate_requests::{Kind, Served};
+use quorate_requests::{Kind, Protection, Served};
 
 use super::access;
 use super::refusal::{delayed, refused};
@@ -28,12 +28,13 @@ pub(super) struct Conditions {
     reader: Option<SocketAddr>,
 }
 
-/// An error is the response to a request that is not executed.
+/// An error is the response to a request that is not executed. `stranger` is an address on its path that protected mode does not trust.
 pub(super) fn admit(
     broker: &Broker,
     connection: &Connection,
     served: Served,
     mut command: Command,
+    stranger: Option<IpAddr>,
 ) -> Result<(Admitted, Conditions), Box<Answer>> {
     if let Some(response) = broker.forward.misdirected(&command) {
         // The sender of a one-way request has no other reason to connect again.
@@ -51,6 +52,20 @@ pub(super) fn admit(
         |request: &Admitted, error| delayed(Answer::Now(refused(broker, served, error)), request.misread());
     if let Err(denied) = checked {
         return Err(Box::new(reject(&request, context.denial(&denied))));
+    }
+    // In audit-only mode, a verified user needs no trusted address.
+    if let Some(stranger) =
+        stranger.filter(|_| !context.access.is_enabled() || access::user(&request.command).is_none())
+    {
+        request.caller.stranger = Some(stranger);
+        if served.row.protection == Protection::Protected
+            && let Err(error) = request.caller.check_trusted(served.code)
+        {
+            context.audit.reject(served.code.name(), request.caller.address, &error.to_string());
+            return Err(Box::new(reject(&request, error)));
+        }
+        // The leader would see only the client that a PROXY header claims.
+        request.command.relay_for(stranger);
     }
     let change = access::audit(context, connection, served, &request.caller, &request.command);
     if (request.is_forwarded() || context.access.is_enabled())

@@ -63,7 +63,7 @@ pub(super) fn query_assignment(request: Request<'_>) -> Response {
 }
 
 pub(super) fn set_message_request_mode(request: Request<'_>) -> Response {
-    later(assignment::set_mode(request.context(), request.command.json()?)?, success)
+    later(assignment::set_mode(request.context(), request.caller, request.command.json()?)?, success)
 }
 
 pub(super) fn delete_message_request_mode(request: Request<'_>) -> Response {

@@ -6,8 +6,8 @@ use quorate_protocol::remoting::{Answer, Command, Connection};
 use quorate_requests::Served;
 
 use super::admission::admit;
-use super::relay;
 use super::route::route;
+use super::{protection, relay};
 use crate::state::Broker;
 
 pub(super) async fn dispatch(
@@ -18,7 +18,11 @@ pub(super) async fn dispatch(
 ) -> Answer {
     // Admission removes the client's signature, which the source of a migration needs.
     let signed = broker.context.is_migrating().then(|| Box::new(command.clone()));
-    let (request, conditions) = match admit(broker, connection, served, command) {
+    let stranger = match protection::applies(&broker.context, served.row) {
+        true => Box::pin(protection::stranger(&broker.context, connection, &command)).await,
+        false => None,
+    };
+    let (request, conditions) = match admit(broker, connection, served, command, stranger) {
         Ok(admitted) => admitted,
         Err(rejection) => return *rejection,
     };

@@ -21,6 +21,7 @@ mod monitor;
 mod permission;
 pub(super) mod pop;
 mod produce;
+mod protection;
 pub(crate) mod proxy_port;
 mod quotas;
 mod refusal;

@@ -518,6 +518,7 @@ pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
         forwarded_in,
         awaits_response: !request.is_unawaited(),
         time_left: time_left(request),
+        stranger: None,
     }
 }
 

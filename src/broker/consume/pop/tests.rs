@@ -56,6 +56,7 @@ const CALLER: &Caller = &Caller {
     forwarded_in: None,
     awaits_response: true,
     time_left: None,
+    stranger: None,
 };
 
 /// A broker without replicas, without its ports.

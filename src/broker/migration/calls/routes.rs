@@ -1,7 +1,6 @@
 //! Reads the routes of the group's `brokerName`, and keeps them on the leader while the source competes for them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::model::migration::{Migration, Phase};
@@ -107,11 +106,6 @@ fn lost_route(master: &str, ignores_terms: bool) -> String {
     }
 }
 
-pub(crate) fn register_again(context: &Context) {
-    context.migrating.registrations.fetch_add(1, Ordering::Relaxed);
-    context.announcer.topics_changed();
-}
-
 /// Runs on the leader. It also reports how long clients may still have a route to the source.
 pub(crate) async fn keep(context: &Context) {
     let is_contested = |migration: &Migration| {
@@ -153,7 +147,7 @@ pub(crate) async fn keep(context: &Context) {
             }
             if !routes.has_master(&own) && registered.elapsed() >= REGISTRATION_INTERVAL {
                 registered = Instant::now();
-                register_again(context);
+                context.register_again();
             }
             context.migration_progress().route_wait_ms =
                 routed.filter(|_| is_routed && context.is_migrating()).map(|since| {

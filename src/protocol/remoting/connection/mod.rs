@@ -15,7 +15,7 @@ mod writer;
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -28,6 +28,7 @@ use quorate_base::env::lock;
 use quorate_base::model::limits::Exceeded;
 use quorate_base::model::memory;
 use quorate_base::model::shares::Holder;
+use quorate_config::Networks;
 pub(super) use reader::{Socket, drive};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ use tracing::{debug, info, warn};
 
 use super::anonymous::AnonymousBudget;
 use super::budget::InputBudget;
-use super::command::{Command, SerializeType};
+use super::command::{Command, RELAYED_FOR, SerializeType};
 use super::signature::{self, Credentials, Secret, Signer};
 
 /// What a server does with the requests that it gets.
@@ -119,6 +120,9 @@ pub enum CallError {
 /// As many calls as a Java client lets wait (`clientAsyncSemaphoreValue`); more mean that the peer is stuck.
 const PENDING_MAX: usize = 65_535;
 
+/// The addresses of [`RELAYED_FOR`] that are read. Each relay puts its client first, so it is always among them.
+const RELAYS_MAX: usize = 4;
+
 /// Peers can provoke a close at will, so each reason is logged at most this often, and otherwise at the debug level.
 const CLOSE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -153,8 +157,8 @@ pub struct Connection(Arc<Shared>);
 struct Shared {
     id: u64,
     peer: SocketAddr,
-    /// Who is behind the peer, if that is a proxy which says so.
-    client: OnceLock<SocketAddr>,
+    /// The client that the peer's PROXY header names, and whether that is believed.
+    client: OnceLock<(SocketAddr, bool)>,
     local: SocketAddr,
     is_tls: AtomicBool,
     is_authenticated: AtomicBool,
@@ -270,7 +274,19 @@ impl Connection {
 
     /// Returns the address of the other end; behind a proxy that tells it, the client's.
     pub fn peer(&self) -> SocketAddr {
-        self.0.client.get().copied().unwrap_or(self.0.peer)
+        self.0.client.get().filter(|(_, is_believed)| *is_believed).map_or(self.0.peer, |(client, _)| *client)
+    }
+
+    /// Returns the addresses that a request has passed. Protected mode must trust all of them, so a forged
+    /// one gains nothing. One of `proxies` is omitted if it has named its client.
+    pub fn path_of(&self, request: &Command, proxies: &Networks) -> Vec<IpAddr> {
+        let client = self.0.client.get().map(|(client, _)| client.ip());
+        let relayed =
+            request.ext_fields.get(RELAYED_FOR).into_iter().flat_map(|list| list.split(',').take(RELAYS_MAX));
+        let mut clients = Vec::from_iter(client);
+        clients.extend(relayed.map(|text| text.parse().unwrap_or(IpAddr::from([0; 4]))));
+        let hop = Some(self.0.peer.ip()).filter(|hop| clients.is_empty() || !proxies.contains(*hop));
+        hop.into_iter().chain(clients).collect()
     }
 
     /// Returns the address of the other end, also if that is a proxy.

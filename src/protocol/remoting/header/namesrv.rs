@@ -222,3 +222,13 @@ pub const GROUP_INCARNATION: &str = "groupIncarnation";
 pub const SUPERSEDED_INCARNATION: &str = "supersededIncarnation";
 /// An extra field of the response: why the name server ignored the registration. The code is SUCCESS, as in RocketMQ.
 pub const REGISTRATION_IGNORED: &str = "ignored";
+/// In a broker's requests to a name server: the secret by which the name server recognizes its store at any address.
+pub const STORE_KEY: &str = "storeKey";
+/// `true` beside [`STORE_KEY`] if the broker requires authentication.
+pub const SECURED: &str = "secured";
+/// In a Raft replica's registration: how many replicas an election needs.
+pub const QUORUM: &str = "quorum";
+/// Beside [`QUORUM`]: for how many milliseconds the routes wait for an election.
+pub const ELECTION_MS: &str = "electionMs";
+/// Added to the term of a migrated group, so that it exceeds every DLedger term and controller epoch of the source.
+pub const MIGRATED_TERM: i64 = 1 << 32;

@@ -65,7 +65,7 @@ impl Master {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let store = Arc::clone(replication.store());
         let given = store.log().committed();
-        let slaves = Slaves::serve_with(store, listener.into(), settings(), given, auth).unwrap();
+        let slaves = Slaves::serve_with(store, listener.into(), settings(), given, (auth, None)).unwrap();
         Self { replication, slaves }
     }
 

@@ -68,6 +68,14 @@ impl Fence {
         is_member.then(|| shared.metadata.group_incarnation()).flatten()
     }
 
+    /// Returns whether a status shows the identity of a store, as that of a founder.
+    pub(crate) fn is_published(&self, identity: u128) -> bool {
+        let (text, lineage) = (format!("{identity:032x}"), self.lineage());
+        self.context.shared.metadata.group_incarnation().is_some_and(|own| own == text)
+            || lineage.replaces.contains(&text)
+            || lineage.fenced_stores().any(|fenced| fenced == identity)
+    }
+
     /// Returns this replica's part of a Hello response.
     pub(crate) fn report(&self) -> Vec<Bytes> {
         let mut fenced = lock(&self.excluded).clone();

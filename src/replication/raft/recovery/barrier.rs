@@ -13,7 +13,10 @@ use crate::raft::storage::Files;
 use crate::raft::types::{LogId, log_id, term_of};
 
 /// The last entry that this replica has lost, until it has applied that entry again.
-pub(crate) struct Barrier(Mutex<Option<LogId>>);
+pub(crate) struct Barrier {
+    lost: Mutex<Option<LogId>>,
+    saving: tokio::sync::Mutex<()>,
+}
 
 impl Barrier {
     /// Combines the saved barrier with what recovery has just found to be `lost`, and saves the result.
@@ -30,24 +33,34 @@ impl Barrier {
             );
             files.save_barrier(id)?;
         }
-        Ok(Self(Mutex::new(barrier)))
+        Ok(Self { lost: Mutex::new(barrier), saving: tokio::sync::Mutex::default() })
     }
 
     pub(crate) fn get(&self) -> Option<LogId> {
-        *lock(&self.0)
+        *lock(&self.lost)
     }
 
     pub(crate) fn index(&self) -> Option<LogIndex> {
         self.get().map(|id| LogIndex(id.index()))
     }
 
+    /// Saves a barrier of at least `lost`.
+    pub(super) async fn raise(&self, context: &Context, lost: LogId) -> io::Result<()> {
+        let _saving = self.saving.lock().await;
+        let lost = self.get().map_or(lost, |earlier| earlier.max(lost));
+        context.blocking(move |shared| shared.files.save_barrier(lost)).await?;
+        *lock(&self.lost) = Some(lost);
+        Ok(())
+    }
+
     /// Prunes a log that was set aside, and removes the barrier if the lost entries are applied again.
-    pub(super) async fn maintain(&self, context: &Context, is_restored: bool) {
+    pub(super) async fn maintain(&self, context: &Context, is_restored: impl FnOnce() -> bool) {
+        let _saving = self.saving.lock().await;
         let Some(lost) = self.get() else { return };
         if let Err(error) = context.blocking(|shared| DamagedStore::prune(&shared.store)).await {
             warn!(%error, "cannot delete the copied segments of the log that was set aside");
         }
-        if !is_restored {
+        if !is_restored() {
             return;
         }
         let removal = context.blocking(|shared| {
@@ -59,7 +72,7 @@ impl Barrier {
             error!(%error, "cannot remove this replica's voting restriction; will retry");
             return;
         }
-        *lock(&self.0) = None;
+        *lock(&self.lost) = None;
         info!(index = lost.index(), "the log is restored; this replica votes normally again");
     }
 }

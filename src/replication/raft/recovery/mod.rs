@@ -7,6 +7,8 @@ mod grants;
 pub(super) mod rebuild;
 mod repair;
 mod restrictions;
+mod reversion;
+mod survey;
 mod tail_cut;
 
 pub(crate) use self::catch_up::CatchUp;

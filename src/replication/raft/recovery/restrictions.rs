@@ -8,6 +8,7 @@ use tokio::sync::Mutex;
 
 use super::barrier::Barrier;
 use super::grants::EarlierGrants;
+use super::reversion::Reversion;
 use super::tail_cut::TailCut;
 use crate::GroupSettings;
 use crate::raft::context::Context;
@@ -17,6 +18,7 @@ use crate::raft::types::{LogId, plain};
 pub(crate) struct Restrictions {
     pub(crate) barrier: Barrier,
     pub(crate) tail_cut: TailCut,
+    pub(crate) reversion: Reversion,
     grants: EarlierGrants,
     is_divergence_saved: Mutex<bool>,
 }
@@ -26,19 +28,29 @@ impl Restrictions {
     pub(crate) fn open(
         settings: &GroupSettings,
         files: &Files,
-        store: &Store,
+        (store, identity): (&Store, u128),
         lost: Option<LogId>,
     ) -> io::Result<Self> {
         let barrier = Barrier::open(files, lost)?;
         let tail_cut = TailCut::new(files.vote()?, store.is_tail_cut());
         let is_divergence_saved = Mutex::new(files.divergence()?.is_some());
-        Ok(Self { barrier, tail_cut, grants: EarlierGrants::open(settings, files)?, is_divergence_saved })
+        let is_intact = barrier.get().is_none() && !tail_cut.is_active();
+        let reversion = Reversion::open(files, identity, is_intact.then(|| store.log().written().0));
+        Ok(Self {
+            barrier,
+            tail_cut,
+            reversion,
+            grants: EarlierGrants::open(settings, files)?,
+            is_divergence_saved,
+        })
     }
 
     /// Returns the rule that forbids an act now, if there is one.
     pub(crate) fn decide(&self, context: &Context, act: Act) -> Result<(), Rule> {
         let replica = safety::Replica {
             identity: context.identity(),
+            // Before the barrier, which replaces it.
+            is_reverted: self.reversion.witness.is_reverted(),
             // Before the term, which the leader that commits an entry has raised first.
             committed: context.committed().map(plain),
             term: context.log.term(),
@@ -51,7 +63,10 @@ impl Restrictions {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.barrier.get().is_none() && !self.tail_cut.is_active() && self.grants.remaining().is_none()
+        !self.reversion.witness.is_reverted()
+            && self.barrier.get().is_none()
+            && !self.tail_cut.is_active()
+            && self.grants.remaining().is_none()
     }
 
     /// Decides after openraft has handled all appends that it has been given, because they can change the membership.
@@ -84,16 +99,20 @@ impl Restrictions {
         })
     }
 
-    /// Describes a restriction that corruption caused, with the remedy.
+    /// Describes a restriction that corruption or an old disk image caused, with the remedy.
     pub(crate) fn describe(&self, context: &Context) -> Option<String> {
-        let Some(index) = self.barrier.index() else { return self.tail_cut.describe(context) };
-        Some(format!("it lost the entries up to index {index}, and waits for a leader to restore them"))
+        let lost = |index| {
+            format!("it lost the entries up to index {index}, and waits for a leader to restore them")
+        };
+        (self.reversion.describe(context))
+            .or_else(|| self.barrier.index().map(lost))
+            .or_else(|| self.tail_cut.describe(context))
     }
 
     /// Removes the barrier if the lost entries are applied again.
     pub(crate) async fn lift_barrier(&self, context: &Context) {
         let applied = context.shared.applied().map(plain);
-        self.barrier.maintain(context, self.decide(context, Act::LiftBarrier { applied }).is_ok()).await;
+        self.barrier.maintain(context, || self.decide(context, Act::LiftBarrier { applied }).is_ok()).await;
     }
 
     /// Lifts the restriction of a truncated tail as soon as that is safe, unless the replica stops first.
@@ -102,9 +121,17 @@ impl Restrictions {
         context.until_stopped(self.tail_cut.resolve(context, raft, &decide, || self.describe(context))).await;
     }
 
+    /// Replaces the restriction of a reverted store by a barrier whenever there is one, until the replica stops.
+    pub(crate) async fn resolve_reversions(&self, context: &Context, raft: &Raft) {
+        let decide = |act| self.decide(context, act);
+        context.until_stopped(self.reversion.resolve(context, raft, &self.barrier, &decide)).await;
+    }
+
     /// Performs `rejoin --acceptLoss`.
     pub(crate) async fn accept_loss(&self, context: &Context, id: u64) -> Result<(), crate::Error> {
-        self.tail_cut.accept_loss(context, id, &|act| self.decide(context, act)).await
+        let decide = |act| self.decide(context, act);
+        self.reversion.accept_loss(context, id, &self.barrier, &decide).await?;
+        self.tail_cut.accept_loss(context, id, &decide).await
     }
 
     /// Saves what must outlast a restart. An error means that the next call tries again.
@@ -115,7 +142,8 @@ impl Restrictions {
             *is_saved = true;
         }
         drop(is_saved);
-        self.grants.save(context).await
+        self.grants.save(context).await?;
+        self.reversion.save(context).await
     }
 
     /// Lets this replica take part again, after an operator has chosen its history.

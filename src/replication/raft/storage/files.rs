@@ -19,6 +19,8 @@
 //! | `excluded` | the stores of the group that this replica left in a forced promotion | following the old site's leader |
 //! | `fenced` | text: why this store must not serve again | an old site that accepts writes after a restart |
 //! | `grant` | the longest lease that this replica may have granted | a vote within that lease after a restart with a lower timeout |
+//! | `runs` | the starts of this store, and whether it has gone back in time | an old disk image that votes as if it had its later entries |
+//! | `sightings` | the latest state of each other store; overwritten in place | a witness that restarts |
 //! | `diverged` | text: which leader lacks committed entries of this log | a snapshot of the other history that replaces the log after a restart |
 
 use std::collections::BTreeSet;
@@ -36,7 +38,7 @@ use tracing::error;
 
 use super::codec::{Id, SavedVote, StateImage, from_file, to_file};
 use super::table_files::{TableFiles, is_split};
-use crate::raft::types::{Image, LogId, Vote, log_id};
+use crate::raft::types::{Image, LogId, Runs, Sightings, Vote, log_id};
 
 const VOTE: &[u8; 8] = b"QUORVOT1";
 /// Release 0.1.0 does not know the file `format`, but rejects this magic before it changes anything.
@@ -52,6 +54,8 @@ const START: &[u8; 8] = b"QUORSTA1";
 const EXCLUDED: &[u8; 8] = b"QUOREXC1";
 const REBUILD: &[u8; 8] = b"QUORREB1";
 const GRANT: &[u8; 8] = b"QUORGRA1";
+const RUNS: &[u8; 8] = b"QUORRUN1";
+const SIGHTINGS: &[u8; 8] = b"QUORSIG1";
 const BARRIER: &[u8; 8] = b"QUORBAR2";
 /// Without a term.
 const BARRIER_1: &[u8; 8] = b"QUORBAR1";
@@ -482,6 +486,33 @@ impl Files {
         self.disk.replace_without_backup(&self.folder.join("grant"), &to_file(GRANT, &ms))
     }
 
+    /// Returns no runs if the file is missing or corrupt. The store then counts as reverted if another replica has seen it.
+    pub(crate) fn runs(&self) -> Runs {
+        self.read("runs", RUNS).ok().flatten().unwrap_or_default()
+    }
+
+    pub(crate) fn save_runs(&self, runs: &Runs) -> io::Result<()> {
+        self.disk.replace_without_backup(&self.folder.join("runs"), &to_file(RUNS, runs))
+    }
+
+    /// Returns no sightings if the file is missing or corrupt.
+    pub(crate) fn sightings(&self) -> Sightings {
+        self.read("sightings", SIGHTINGS).ok().flatten().unwrap_or_default()
+    }
+
+    /// Overwrites the file in place. Without `syncs`, its length must stay the same.
+    pub(crate) fn save_sightings(&self, sightings: &Sightings, syncs: bool) -> io::Result<()> {
+        let (file, bytes) =
+            (self.disk.open(&self.folder.join("sightings"), true)?, to_file(SIGHTINGS, sightings));
+        file.write_all_at(&bytes, 0)?;
+        if syncs {
+            file.set_len(bytes.len() as u64)?;
+            file.sync_data()?;
+            self.disk.sync_folder(&self.folder)?;
+        }
+        Ok(())
+    }
+
     fn read_text(&self, name: &str) -> io::Result<Option<String>> {
         Ok(self.read_bytes(&self.folder.join(name))?.map(|text| String::from_utf8_lossy(&text).into_owned()))
     }
@@ -601,6 +632,17 @@ mod tests {
         .unwrap();
         disk.replace(&files.folder().join("diverged"), b"a reason").unwrap();
         assert_eq!((files.longest_grant_ms(), files.divergence().unwrap()), (300, Some("a reason".into())));
+    }
+
+    #[test]
+    fn the_files_of_format_version_6_are_read() {
+        let (folder, disk) = (tempfile::tempdir().unwrap(), Disk::real());
+        let files = Files::open(folder.path().join("raft"), disk.clone()).unwrap();
+        disk.replace(&files.folder().join("runs"), b"QUORRUN1\x3e\xa5\x7e\x8f\x01\x00\x00\x00\x00\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x03\x00\x00\x00\x00\x00\x00\x00\x00\x10\x00\x00\x00\x00\x00\x00\x01\x05\x00\x00\x00\x00\x00\x00\x00").unwrap();
+        disk.replace(&files.folder().join("sightings"), b"QUORSIG1\x9e\xfc\x4d\x26\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x03\x00\x00\x00\x00\x00\x00\x00\x00\x10\x00\x00\x00\x00\x00\x00").unwrap();
+        let mark = crate::raft::types::Mark { identity: 7, run: 2, nonce: 3, position: 4096 };
+        assert_eq!(files.runs(), Runs { marks: vec![mark], reverted_from: Some(5) });
+        assert_eq!(files.sightings(), [(1, mark)]);
     }
 
     /// A process that was killed had written it and not synced it, and the next one goes by it.

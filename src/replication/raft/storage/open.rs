@@ -85,7 +85,7 @@ pub(crate) fn open(
             )));
         }
         None => {
-            let identity = Random::from_machine().next_u128();
+            let identity = Random::secret()?;
             let replica = ReplicaFile { group: group.to_owned(), id, identity, joined: false };
             files.save_replica(&replica)?;
             replica

@@ -208,6 +208,7 @@ impl Cluster {
             preferred_leaders: self.preferred.clone(),
             client_address: format!("127.0.0.1:{}", 1000 + id),
             bind_address,
+            trust: None,
             flush: self.shape.flush,
             heartbeat_ms: self.shape.heartbeat_ms,
             election_min_ms: self.shape.election_ms.0,

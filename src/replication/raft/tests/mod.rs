@@ -10,6 +10,7 @@ mod identity;
 mod install;
 mod isolation;
 mod log_start;
+mod old_images;
 mod rebuild;
 mod retention;
 mod schedules;

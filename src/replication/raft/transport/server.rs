@@ -1,10 +1,10 @@
 //! The service behind the port that dLegerPeers names: answers the other replicas.
 //!
-//! It decides nothing: a request is checked for its target, turned into openraft's types, and handed on. While the
+//! It decides nothing: a request is checked for its origin and its target, turned into openraft's types, and handed on. While the
 //! replica does not take part in the group, everything but Hello is UNAVAILABLE.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::warn;
 
 use super::channel::{
@@ -62,6 +62,28 @@ pub(crate) trait Local: Send + Sync + 'static {
 
     /// Returns the lease that this replica has granted to leaders.
     fn lease_grant(&self) -> &LeaseGrant;
+
+    /// Rejects a sender that protected mode does not trust.
+    fn check_origin<'a>(
+        &'a self,
+        _origin: IpAddr,
+        _target: &'a wire::Target,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Returns the response to the Hello of an untrusted sender, if it gets one.
+    fn hello_to_stranger(&self, _target: &wire::Target) -> Option<wire::HelloResponse> {
+        None
+    }
+
+    /// Compares this store with what the sender has seen of it.
+    fn compare(&self, _target: &wire::Target) {}
+
+    /// Returns what this replica has seen of the stores of another.
+    fn seen(&self, _id: u64) -> Vec<wire::Mark> {
+        Vec::new()
+    }
 
     /// Rejects a request that this store must not handle, whatever its content.
     fn admit(&self, _target: &wire::Target) -> Result<(), String> {
@@ -167,10 +189,11 @@ async fn serve_connection<S, I>(
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = TowerToHyperService::new(service);
-    let is_used = AtomicBool::new(false);
+    let (is_used, is_trusted) = (AtomicBool::new(false), IsTrusted::default());
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         is_used.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(origin);
+        request.extensions_mut().insert(is_trusted.clone());
         service.call(request)
     });
     let connection = http2::Builder::new(strand)
@@ -222,6 +245,10 @@ struct Service {
     stop: watch::Receiver<bool>,
 }
 
+/// Set by the first request of a connection that protected mode admits.
+#[derive(Clone, Default)]
+struct IsTrusted(Arc<AtomicBool>);
+
 /// Logs rejected requests, which their senders repeat many times a second, at a bounded rate.
 #[derive(Clone, Default)]
 struct Rejections(Arc<Mutex<Option<Instant>>>);
@@ -237,24 +264,45 @@ impl Rejections {
 }
 
 impl Service {
-    /// Like [`Service::raft`], for a request that wants a vote.
-    fn voter(&self, request: wire::VoteRequest) -> Result<(Raft, VoteRequest<Types>), Status> {
-        let raft = self.raft(request.target.as_ref())?;
+    /// Checks the addressee and the origin of a call, and hands the sender's evidence to the replica.
+    async fn screen(&self, connection: &Extensions, target: Option<&wire::Target>) -> Result<(), Status> {
+        self.replica.check(target).inspect_err(|status| self.log_rejection(status))?;
+        let Some(target) = target else { return Ok(()) };
+        if let Some((origin, IsTrusted(is_trusted))) = connection.get::<SocketAddr>().zip(connection.get())
+            && !is_trusted.load(Ordering::Relaxed)
+        {
+            let checked = self.local.check_origin(origin.ip().to_canonical(), target).await;
+            checked.map_err(Status::permission_denied).inspect_err(|status| self.rejections.log(status))?;
+            is_trusted.store(true, Ordering::Relaxed);
+        }
+        self.local.compare(target);
+        Ok(())
+    }
+
+    /// A replica outside the group reports the reason by itself.
+    fn log_rejection(&self, status: &Status) {
+        if self.local.raft().is_some() {
+            self.rejections.log(status);
+        }
+    }
+
+    /// Like [`Service::raft`], for a request that wants a vote. Also returns the sender.
+    async fn voter(
+        &self,
+        request: Request<wire::VoteRequest>,
+    ) -> Result<(Raft, u64, VoteRequest<Types>), Status> {
+        let (_, connection, request) = request.into_parts();
+        let raft = self.raft(&connection, request.target.as_ref()).await?;
         let from = request.target.as_ref().map_or(0, |target| target.from);
         let request: VoteRequest<Types> = request.try_into()?;
         self.local.check_vote(from, request.last_log_id).map_err(Status::unavailable)?;
-        Ok((raft, request))
+        Ok((raft, from, request))
     }
 
-    fn raft(&self, target: Option<&wire::Target>) -> Result<Raft, Status> {
-        let raft = self.local.raft();
-        // A replica outside the group reports the reason by itself.
-        self.replica.check(target).and_then(|()| admit(&*self.local, target)).inspect_err(|status| {
-            if raft.is_some() {
-                self.rejections.log(status);
-            }
-        })?;
-        raft.ok_or_else(|| {
+    async fn raft(&self, connection: &Extensions, target: Option<&wire::Target>) -> Result<Raft, Status> {
+        self.screen(connection, target).await?;
+        admit(&*self.local, target).inspect_err(|status| self.log_rejection(status))?;
+        self.local.raft().ok_or_else(|| {
             Status::unavailable(format!(
                 "replica {} has not joined group {:?} yet",
                 self.replica.id, self.replica.group
@@ -282,16 +330,20 @@ impl wire::raft_server::Raft for Service {
     ) -> Result<Response<wire::HelloResponse>, Status> {
         let target = request.get_ref().target.as_ref();
         self.replica.check(target)?;
-        Ok(Response::new(self.local.hello(target.map_or(self.replica.id, |target| target.from))))
+        let response = match self.screen(request.extensions(), target).await {
+            Ok(()) => self.local.hello(target.map_or(self.replica.id, |target| target.from)),
+            Err(status) => target.and_then(|target| self.local.hello_to_stranger(target)).ok_or(status)?,
+        };
+        Ok(Response::new(response))
     }
 
     async fn pre_vote(
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
-        let (raft, request) = self.voter(request.into_inner())?;
+        let (raft, from, request) = self.voter(request).await?;
         let response = raft.pre_vote(request).await.map_err(over)?;
-        Ok(Response::new(response.into()))
+        Ok(Response::new(wire::VoteResponse { seen: self.local.seen(from), ..response.into() }))
     }
 
     async fn vote(
@@ -299,7 +351,7 @@ impl wire::raft_server::Raft for Service {
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let is_transfer = request.get_ref().leadership_transfer;
-        let (raft, mut request) = self.voter(request.into_inner())?;
+        let (raft, from, mut request) = self.voter(request).await?;
         // A transfer or a vacancy overrides openraft's lease, but only that of the previous term's leader.
         let previous = request.vote.leader_id.term.checked_sub(1);
         let release = previous.and_then(|term| self.local.lease_grant().release(term));
@@ -309,18 +361,18 @@ impl wire::raft_server::Raft for Service {
             request.leadership_transfer_from = Some(own).filter(|own| Some(own.leader_id.term) == previous);
         }
         let response = raft.vote(request).await.map_err(over)?;
-        Ok(Response::new(response.into()))
+        Ok(Response::new(wire::VoteResponse { seen: self.local.seen(from), ..response.into() }))
     }
 
     async fn append(
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<AppendStream>, Status> {
-        let mut requests = request.into_inner();
+        let (_, connection, mut requests) = request.into_parts();
         let Some(first) = requests.message().await? else {
             return Ok(Response::new(Box::pin(stream::empty())));
         };
-        let raft = self.raft(first.target.as_ref())?;
+        let raft = self.raft(&connection, first.target.as_ref()).await?;
         let lease = self.local.lease_grant().grant(Duration::from_millis(first.lease_ms));
         let (local, rejections, target) =
             (Arc::clone(&self.local), self.rejections.clone(), first.target.clone());
@@ -342,12 +394,12 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<wire::SnapshotResponse>, Status> {
-        let mut chunks = request.into_inner();
+        let (_, connection, mut chunks) = request.into_parts();
         let first = chunks.message().await?.unwrap_or_default();
         let head = first
             .head
             .ok_or_else(|| Status::invalid_argument("the first chunk of the snapshot has no header"))?;
-        let raft = self.raft(head.target.as_ref())?;
+        let raft = self.raft(&connection, head.target.as_ref()).await?;
         let _permit = self
             .snapshots
             .try_acquire()
@@ -366,8 +418,8 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderResponse>, Status> {
-        let request = request.into_inner();
-        let raft = self.raft(request.target.as_ref())?;
+        let (_, connection, request) = request.into_parts();
+        let raft = self.raft(&connection, request.target.as_ref()).await?;
         let request = wire::transfer_leader(request)?;
         let response = raft.handle_transfer_leader(request).await.map_err(over)?;
         Ok(Response::new(response.into()))
@@ -377,7 +429,7 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<wire::ReadIndexRequest>,
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
-        self.raft(request.get_ref().target.as_ref())?;
+        self.raft(request.extensions(), request.get_ref().target.as_ref()).await?;
         let read = self.local.read_index().await.map_err(Status::unavailable)?;
         Ok(Response::new(wire::ReadIndexResponse { index: read }))
     }
@@ -386,8 +438,8 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<wire::FetchResponse>, Status> {
-        let request = request.into_inner();
-        self.raft(request.target.as_ref())?;
+        let (_, connection, request) = request.into_parts();
+        self.raft(&connection, request.target.as_ref()).await?;
         let (first, last) = (request.first_index, request.last_index);
         if first > last {
             return Err(Status::invalid_argument(format!("invalid entry range: {first} to {last}")));

@@ -50,6 +50,24 @@ impl From<LogId> for types::LogId {
     }
 }
 
+impl From<types::Mark> for Mark {
+    fn from(types::Mark { identity, run, nonce, position }: types::Mark) -> Self {
+        Self { identity: identity_to_bytes(identity), run, nonce, position }
+    }
+}
+
+/// Omits malformed marks.
+pub(crate) fn marks<'a>(marks: impl IntoIterator<Item = &'a Mark>) -> impl Iterator<Item = types::Mark> {
+    marks.into_iter().filter_map(|&Mark { ref identity, run, nonce, position }| {
+        Some(types::Mark { identity: identity_from_bytes(identity).ok()?, run, nonce, position })
+    })
+}
+
+/// Returns what this replica has seen of the stores of replica `id`.
+pub(crate) fn seen(witness: &types::Witness, id: u64) -> Vec<Mark> {
+    witness.seen(id).into_iter().map(Into::into).collect()
+}
+
 impl From<types::Vote> for Vote {
     fn from(vote: types::Vote) -> Self {
         Self { term: vote.leader_id.term, node_id: vote.leader_id.voted_for, committed: vote.committed }
@@ -123,6 +141,7 @@ impl From<raft::VoteResponse<Types>> for VoteResponse {
             vote: Some(response.vote.into()),
             granted: response.vote_granted,
             last_log_id: response.last_log_id.map(Into::into),
+            seen: Vec::new(),
         }
     }
 }

@@ -4,6 +4,7 @@ mod batch;
 mod fetch_error;
 mod runtime;
 mod watch;
+mod witness;
 
 use std::fmt;
 use std::sync::Mutex;
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::batch::{Answers, Batch, batches};
 pub(crate) use self::fetch_error::FetchError;
+pub(crate) use self::witness::{Mark, Runs, Sightings, Witness};
 
 /// How long a candidate waits for a vote, which the voter first syncs to its disk.
 pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -139,8 +139,8 @@ impl Socket {
         let (stream, mut input) = self.establish().await?;
         connection.0.is_tls.store(stream.is_tls(), Ordering::Relaxed);
         let client = proxy::take(&mut input).and_then(|header| proxy::client(&header));
-        if let Some(client) = client.filter(|_| limits.trusts_proxy) {
-            let _ = connection.0.client.set(client);
+        if let Some(client) = client {
+            let _ = connection.0.client.set((client, limits.trusts_proxy));
         }
         Ok((stream, input))
     }
@@ -358,8 +358,8 @@ impl<S: Service> Reader<'_, S> {
     /// Takes off what a proxy has put before the first frame; false if more has to arrive.
     fn begin(&mut self) -> bool {
         let Some(header) = proxy::take(&mut self.buf) else { return false };
-        if let Some(client) = proxy::client(&header).filter(|_| self.limits.trusts_proxy) {
-            let _ = self.connection.0.client.set(client);
+        if let Some(client) = proxy::client(&header) {
+            let _ = self.connection.0.client.set((client, self.limits.trusts_proxy));
         }
         self.is_begun = true;
         true

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_base::env::spawn;
 
+use super::super::cluster::eventually;
 use super::disk::Speed;
 use super::net::{End, Weather};
 use super::world::World;
@@ -80,6 +81,45 @@ impl Faults {
             let pause = self.random.u64(1..=longest);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
+    }
+
+    /// Brings a replica back on an old image of its store, which all others have seen it outgrow. Often only a lagging one survives.
+    pub(super) async fn return_on_old_image(&mut self) {
+        let world = Arc::clone(&self.world);
+        let id = self.random.usize(..world.shape.nodes);
+        world.send_surely("before the image").await;
+        self.note(&format!("an image of n{id} is taken"));
+        world.take_image(id).await;
+        world.start(id, None).await;
+        let is_seen = || {
+            let files = |id| world.node(id).map(|node| Arc::clone(&node.group().context.shared.files));
+            let own = files(id)?
+                .runs()
+                .marks
+                .pop()
+                .filter(|_| world.node(id).unwrap().group().restrictions.reversion.witness.has_run())?;
+            let has_seen =
+                |other| files(other).unwrap().sightings().iter().any(|(_, mark)| mark.nonce == own.nonce);
+            world.ids().filter(|other| *other != id).all(has_seen).then_some(())
+        };
+        eventually("all have seen its restart", is_seen).await;
+        let lagging = Vec::from_iter((1..=world.shape.nodes / 2).map(|step| (id + step) % world.shape.nodes));
+        if self.random.u8(..4) != 0 {
+            self.note(&format!("{lagging:?} lag"));
+            lagging.iter().for_each(|id| world.isolate(*id));
+        }
+        world.send_surely("after the image").await;
+        tokio::time::sleep(Duration::from_millis(self.random.u64(..500))).await;
+        self.note(&format!("n{id} returns on its image"));
+        if self.random.u8(..4) != 0 {
+            for other in world.ids().filter(|other| !lagging.contains(other)) {
+                self.crash(other).await;
+            }
+        }
+        world.replace_store(id, true).await;
+        world.net.heal();
+        self.start(id).await;
+        tokio::time::sleep(Duration::from_millis(self.random.u64(..3000))).await;
     }
 
     /// Ends the processes whose disks have died meanwhile.

@@ -313,6 +313,9 @@ impl Simulation {
             spawn(Arc::clone(&clients).take_breaks(conditions));
         }
         let mut faults = Faults::new(Arc::clone(&self.world), self.random.fork());
+        if draws && self.seed % 4 == 2 {
+            faults.return_on_old_image().await;
+        }
         let strikes = spawn(faults::strike_cutters(Arc::clone(&self.world), self.random.fork()));
         let hangs = (self.seed % 3 == 2 && !ONCE_BAD.contains(&self.seed)).then(|| {
             spawn(faults::hang_leaders(Arc::clone(&self.world), fastrand::Rng::with_seed(self.seed)))
@@ -388,7 +391,7 @@ impl Simulation {
             let status: Vec<_> = running.iter().map(|node| node.replication.status().unwrap()).collect();
             let last = status.iter().map(|status| status.last_index).max();
             running.iter().all(|node| {
-                node.metadata.noted().is_empty() && node.group().restrictions.barrier.index().is_none()
+                node.metadata.noted().is_empty() && node.replication.voting_restriction().is_none()
             }) && status.iter().all(|status| {
                 Some(status.applied_index) == last && status.applied_index == status.committed_index
             })

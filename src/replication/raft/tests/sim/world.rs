@@ -109,6 +109,7 @@ impl World {
             preferred_leaders: Vec::new(),
             client_address: format!("c{id}:1000"),
             bind_address: self.net.name(id),
+            trust: None,
             flush: self.shape.flush,
             heartbeat_ms: self.shape.heartbeat_ms,
             election_min_ms: self.shape.election_ms.0,
@@ -155,6 +156,17 @@ impl World {
         disk.remove_folder(&earlier).unwrap();
         rename(&moved, &earlier);
         lock(&self.observer).lose_store(id);
+    }
+
+    /// Copies the store of a host, and leaves the host stopped.
+    pub(super) async fn take_image(&self, id: usize) {
+        self.crash(id, End::Process).await;
+        let root = self.root(id);
+        let copied = std::process::Command::new("cp")
+            .arg("-a")
+            .args([&root, &root.with_extension("earlier")])
+            .status();
+        assert!(copied.unwrap().success());
     }
 
     /// Leaves both hosts stopped.

@@ -81,7 +81,7 @@ where
     ) -> Result<Box<Self>, RPCError<Types>> {
         let mut client = peer.client(lane).map_err(|reason| peer.unreachable(reason))?;
         let (requests, window): (Requests<S>, Window<S>) =
-            window::open(first, input, peer.target.clone(), peer.lease.clone())
+            window::open(first, input, peer.target(), peer.lease.clone())
                 .map_err(|reason| peer.unreachable(reason))?;
         let answers = tokio::select! {
             biased;

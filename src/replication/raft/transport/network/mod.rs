@@ -53,7 +53,7 @@ use super::round_trip::RoundTrip;
 use super::sockets::Sockets;
 use super::wire;
 use super::wire::raft_client::RaftClient;
-use crate::raft::types::{FetchError, Image, Member, Snapshot, Types, VOTE_TIMEOUT, Vote};
+use crate::raft::types::{FetchError, Image, Member, Snapshot, Types, VOTE_TIMEOUT, Vote, Witness};
 
 /// Bytes of a snapshot in one message.
 const CHUNK: usize = 1 << 20;
@@ -82,6 +82,7 @@ impl Replica {
             to_identity: Bytes::new(),
             from_identity,
             from_incarnation: String::new(),
+            seen: Vec::new(),
         }
     }
 
@@ -144,6 +145,7 @@ pub(crate) struct Connections {
     vote_gate: Option<Query<bool>>,
     incarnation: Option<Query<Option<String>>>,
     store: Weak<Store>,
+    witness: Arc<Witness>,
     pub(crate) pacing: Pacing,
     sockets: Sockets,
     links: Links,
@@ -182,6 +184,7 @@ impl Connections {
             vote_gate: None,
             incarnation: None,
             store,
+            witness: Arc::default(),
             pacing,
             links,
             sockets,
@@ -197,6 +200,10 @@ impl Connections {
     /// Sets the store whose replayed sends accompany each snapshot.
     pub(crate) fn with_store(self, store: &Arc<Store>) -> Self {
         Self { store: Arc::downgrade(store), ..self }
+    }
+
+    pub(crate) fn with_witness(self, witness: Arc<Witness>) -> Self {
+        Self { witness, ..self }
     }
 
     pub(crate) fn with_clock(self, clock: Clock) -> Self {
@@ -276,10 +283,12 @@ impl Connections {
     ) -> Result<wire::HelloResponse, String> {
         let peer = self.peer(to, address);
         let mut client = peer.client(Lane::Beat)?;
-        let request = wire::HelloRequest { target: Some(peer.target.clone()) };
+        let request = wire::HelloRequest { target: Some(peer.target()) };
         let sent = Instant::now();
         let response = within(limit, peer.links.call(&peer.target, client.hello(request))).await?;
         peer.round_trip.record(sent.elapsed());
+        self.witness.compare(wire::marks(&response.seen));
+        wire::marks(&response.mark).for_each(|mark| self.witness.record(to, mark));
         Ok(response)
     }
 
@@ -346,7 +355,9 @@ impl Connections {
             Channel::new(&self.sockets, &self.strand, address, self.timing.connect, self.round_trip(id));
         let lease = LeaseRequest { length: self.timing.lease, clock: self.clock.clone() };
         let (links, acks) = (self.links.clone(), self.acks.clone());
-        let peer = Arc::new(Peer::new(channel, target, address, lease, links, acks, self.round_trip(id)));
+        let mut peer = Peer::new(channel, target, address, lease, links, acks, self.round_trip(id));
+        peer.witness = Arc::clone(&self.witness);
+        let peer = Arc::new(peer);
         addresses.push((peer.clone(), Instant::now()));
         peer
     }
@@ -440,6 +451,7 @@ impl Network {
         call: impl Future<Output = Result<Response<wire::VoteResponse>, Status>>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let response = self.ask(RPCTypes::Vote, limit, call).await?;
+        self.connections.witness.compare(wire::marks(&response.seen));
         if self.connections.vote_gate.as_ref().is_some_and(|gate| !gate.0()) {
             return Err(self.peer.unreachable("this replica has stopped taking part in elections").into());
         }
@@ -461,7 +473,7 @@ impl NetVote<Types> for Network {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Beat)?;
-        let request = wire::vote_request(self.peer.target.clone(), &rpc);
+        let request = wire::vote_request(self.peer.target(), &rpc);
         self.ask_vote(option.hard_ttl().max(VOTE_TIMEOUT), client.vote(request)).await
     }
 
@@ -471,7 +483,7 @@ impl NetVote<Types> for Network {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Beat)?;
-        let request = wire::vote_request(self.peer.target.clone(), &rpc);
+        let request = wire::vote_request(self.peer.target(), &rpc);
         let (to, sent) = (self.peer.target.to, Instant::now());
         let limit = option.hard_ttl() + self.peer.round_trip.allowance();
         lock(&self.connections.pre_votes).insert(to, sent);
@@ -493,7 +505,7 @@ impl NetTransferLeader<Types> for Network {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Beat)?;
-        let request = wire::transfer_request(self.peer.target.clone(), &req);
+        let request = wire::transfer_request(self.peer.target(), &req);
         let call = client.transfer_leader(request);
         let limit = option.hard_ttl() + self.peer.round_trip.allowance();
         let response = self.ask(RPCTypes::TransferLeader, limit, call).await?;
@@ -548,7 +560,7 @@ impl NetSnapshot<Types> for Network {
         }
         let mut client = self.client(Lane::Bulk)?;
         let size = snapshot.snapshot.iter().map(|part| part.len() as u64).sum();
-        let head = wire::snapshot_head(self.peer.target.clone(), vote, &snapshot.meta, size);
+        let head = wire::snapshot_head(self.peer.target(), vote, &snapshot.meta, size);
         let moved = Arc::new(Mutex::new(Instant::now()));
         // When this call is given up, the chunks end: tonic's task would go on sending them.
         let (_wanted, given_up) = oneshot::channel::<()>();

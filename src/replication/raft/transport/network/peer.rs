@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{Timeout, Unreachable};
@@ -15,7 +16,7 @@ use crate::raft::transport::links::Links;
 use crate::raft::transport::round_trip::RoundTrip;
 use crate::raft::transport::wire;
 use crate::raft::transport::wire::raft_client::RaftClient;
-use crate::raft::types::Types;
+use crate::raft::types::{Types, Witness};
 
 /// The newest entries or beats that each replica has answered.
 pub(super) type Acks = watch::Sender<HashMap<u64, LeaseAck>>;
@@ -37,6 +38,7 @@ pub(super) struct Peer {
     pub(super) lease: LeaseRequest,
     pub(super) links: Links,
     pub(super) round_trip: RoundTrip,
+    pub(super) witness: Arc<Witness>,
     acks: Acks,
 }
 
@@ -58,7 +60,21 @@ impl Peer {
         round_trip: RoundTrip,
     ) -> Self {
         let channels = beat.map(|beat| Channels { entries: beat.for_data(), bulk: beat.for_data(), beat });
-        Self { address: address.to_owned(), target, channels, lease, links, round_trip, acks }
+        Self {
+            address: address.to_owned(),
+            target,
+            channels,
+            lease,
+            links,
+            round_trip,
+            witness: Arc::default(),
+            acks,
+        }
+    }
+
+    /// Returns the target of a request, with what this replica has seen of the addressee by now.
+    pub(super) fn target(&self) -> wire::Target {
+        wire::Target { seen: wire::seen(&self.witness, self.target.to), ..self.target.clone() }
     }
 
     pub(super) fn record(&self, ack: LeaseAck) {

@@ -77,7 +77,7 @@ impl wire::raft_server::Raft for Fake {
     ) -> Result<Response<wire::VoteResponse>, Status> {
         self.call(&request);
         let request = request.into_inner();
-        Ok(Response::new(wire::VoteResponse { vote: request.vote, granted: true, last_log_id: None }))
+        Ok(Response::new(wire::VoteResponse { vote: request.vote, granted: true, ..Default::default() }))
     }
 
     async fn append(
