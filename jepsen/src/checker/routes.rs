@@ -143,7 +143,10 @@ pub(crate) fn include_snapshots(samples: &mut [Sample], node: usize, log: &str) 
 
 /// Returns the samples without those of a replica that may have run on a stale store, whose term is older by design.
 pub(crate) fn without_stale(samples: &[Sample], windows: &[Window]) -> Vec<Sample> {
-    let stale: Vec<_> = windows.iter().filter(|window| window.fault.kind == plan::Kind::StaleStore).collect();
+    let stale: Vec<_> = windows
+        .iter()
+        .filter(|window| matches!(window.fault.kind, plan::Kind::StaleStore | plan::Kind::OldImage))
+        .collect();
     let is_stale = |sample: &Sample| {
         stale.iter().any(|window| {
             window.victims.contains(&sample.node)

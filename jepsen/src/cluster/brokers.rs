@@ -81,6 +81,7 @@ impl Brokers {
         command
             .args(["-n", &layout.namesrv_addresses()])
             .arg(format!("brokerIP1={host}"))
+            .arg(layout.trusted_addresses())
             .args(settings::file_sizes())
             .args(settings::COMMON)
             .args(security::broker_settings())

@@ -95,6 +95,12 @@ impl Layout {
     }
 
     /// Where a replica keeps its data.
+    /// Returns the setting that trusts the suite's own hosts. The servers must admit each other without it.
+    pub(super) fn trusted_addresses(&self) -> String {
+        let hosts = [self.hosts().rust(), self.hosts().java(), self.hosts().observer()];
+        format!("trustedAddresses={}", hosts.map(|host| net::address(host).to_string()).join(","))
+    }
+
     pub(crate) fn store(&self, node: usize) -> PathBuf {
         self.folder.join(format!("n{node}")).join(if self.group == 0 { "store" } else { self.name() })
     }

@@ -32,7 +32,7 @@ impl Namesrvs {
         let mut command = self.net.command(host, options.programs.join("mqnamesrv"));
         command.env("HOME", home).envs(options.known_bad_variable());
         command.args([format!("bindAddress={}", net::address(host)), format!("listenPort={NAMESRV_PORT}")]);
-        server.start(command.args(security::namesrv_settings())).await
+        server.start(command.arg(self.layout.trusted_addresses()).args(security::namesrv_settings())).await
     }
 
     pub(crate) fn is_running(&self, namesrv: usize) -> bool {

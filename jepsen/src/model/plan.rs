@@ -60,6 +60,8 @@ pub(crate) enum Kind {
     CorruptQueue,
     /// A store that was replaced returns while the up-to-date replicas are down.
     StaleStore,
+    /// A replica returns on an earlier copy of its own store while the up-to-date replicas are down.
+    OldImage,
     // Retention.
     /// The disk of a replica that then leads passes the ratio that forces deletion.
     RetentionDisk,
@@ -138,7 +140,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The faults of runs in which faults overlap.
-    pub(crate) const ALL: [Self; 68] = [
+    pub(crate) const ALL: [Self; 69] = [
         Self::Kill,
         Self::Stop,
         Self::Pause,
@@ -176,6 +178,7 @@ impl Kind {
         Self::CorruptRecord,
         Self::CorruptQueue,
         Self::StaleStore,
+        Self::OldImage,
         Self::RetentionDisk,
         Self::RetentionClock,
         Self::Memory,
@@ -294,7 +297,7 @@ impl Kind {
     /// Whether it is judged by the messages of the `log` workload.
     pub(crate) fn needs_log(self) -> bool {
         use Kind::*;
-        matches!(self, CorruptRecord | CorruptQueue | StaleStore | RetentionDisk | RetentionClock)
+        matches!(self, CorruptRecord | CorruptQueue | StaleStore | OldImage | RetentionDisk | RetentionClock)
     }
 
     /// Whether it is judged by the `groups` workload.
@@ -438,7 +441,9 @@ impl Kind {
             }
             CorruptRecord | CorruptQueue => (1_000, 2_000),
             // Long enough for a checkpoint and a deletion, or for an election.
-            RetentionDisk | RetentionClock | StaleStore | ForeignFile | ClockRestart => (7_000, 10_000),
+            RetentionDisk | RetentionClock | StaleStore | OldImage | ForeignFile | ClockRestart => {
+                (7_000, 10_000)
+            }
             // Longer than Apache RocketMQ's 15 checks of a transaction.
             ApplicationOutage => (22_000, 26_000),
             ObjectMissing | ObjectCorrupt => (3_000, 8_000),

@@ -121,9 +121,9 @@ impl Injector {
                 let _tampering = self.tampering.lock().await;
                 objects::hit_objects(context, fault, random, active).await
             }
-            Kind::StaleStore => {
+            Kind::StaleStore | Kind::OldImage => {
                 let _damaging = self.damaging.acquire(&context.cluster).await?;
-                stale::stale_store(context, lasts, random, active).await
+                stale::stale_store(context, fault.kind, lasts, random, active).await
             }
             Kind::Promote => pair::promote(context, fault.kind, lasts, false, random, active).await,
             Kind::Wipe if context.is_pair() && fault.target == Target::Leader => {

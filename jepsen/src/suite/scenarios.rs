@@ -54,7 +54,8 @@ const DISKS: &[Kind] =
     &[Kind::Power, Kind::IoError, Kind::SyncError, Kind::DiskFull, Kind::SlowDisk, Kind::HungDisk];
 const FILES: &[Kind] =
     &[Kind::FlipBit, Kind::Truncate, Kind::ZeroPage, Kind::DeleteIndex, Kind::Wipe, Kind::Segments];
-const INTEGRITY: &[Kind] = &[Kind::CorruptRecord, Kind::CorruptQueue, Kind::StaleStore, Kind::Halves];
+const INTEGRITY: &[Kind] =
+    &[Kind::CorruptRecord, Kind::CorruptQueue, Kind::StaleStore, Kind::OldImage, Kind::Halves];
 const RETENTION: &[Kind] = &[Kind::RetentionDisk, Kind::RetentionClock, Kind::Kill, Kind::LeaderMinority];
 /// What must not make the brokers give up a message under their default settings.
 const DELIVERY: &[Kind] =
