@@ -75,6 +75,8 @@ async fn a_broker_that_would_take_another_one_s_place_does_not_start() {
 
     master.kill();
     let (_process, heir) = pair.launch("b", MASTER);
+    assert_eq!(heir.call(Outgoing::default().v2()).await.code, 14, "it has none of the master's messages");
+    pair.await_printed(&format!("claimName -b {}", heir.address), "owns the name").await;
     assert_eq!(heir.call(Outgoing::default().v2()).await.code, 11);
 }
 

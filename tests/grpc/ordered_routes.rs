@@ -132,6 +132,7 @@ async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brok
     assert!((1..MESSAGE_GROUPS).contains(&placed.len()));
 
     namesrv.signal(Signal::STOP);
+    assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
     assert!(restarted.terminate().success());
     let (_second, uninformed, second) = start_group("broker-b", folder.path(), &[address]).await;
     // The second round finds the route that the first one has cached.
@@ -140,7 +141,6 @@ async fn a_broker_without_a_route_does_not_take_the_message_groups_of_other_brok
         assert!(codes.values().all(|code| *code == Code::InternalServerError), "{codes:?}");
     }
     send(&uninformed, message("Unordered", "any queue will do")).await;
-    assert!(send_all(&informed).await.values().all(|code| *code == Code::Ok));
 
     namesrv.signal(Signal::CONT);
     wait("the route", async || (writable(&uninformed).await.len() == 4).then_some(())).await;

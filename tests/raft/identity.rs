@@ -36,6 +36,7 @@ async fn a_recreated_group_is_routed_without_a_restart_of_the_name_server() {
         [old.addresses().remove(last)]
     );
     old.kill(last);
+    old.await_printed(&format!("forgetGroup -g {GROUP}"), "have forgotten").await;
     wait("the new leader in the route", async || {
         new.addresses().contains(&old.master().await?).then_some(())
     })

@@ -175,6 +175,7 @@ async fn a_converted_group_waits_for_a_live_master_of_its_name() {
     group.restart(source).await;
     group.peer(source).send_texts("T", &["old"]).await;
     group.terminate(source).await;
+    group.await_printed(&format!("forgetGroup -g {GROUP}"), "have forgotten").await;
     group.restart(elected).await;
     group.routes_to(elected).await;
     let file = group.folder.path().join("controller.conf");

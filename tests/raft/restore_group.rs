@@ -108,7 +108,7 @@ async fn one_command_per_host_restores_a_group_while_the_other_groups_keep_runni
     let left = Disk::real().list(&group.replicas[2].store).unwrap();
     assert_eq!(
         Vec::from_iter(left.iter().map(|path| path.file_name().unwrap())),
-        ["lock", "replaced-1", "replacement.lock", "spare"]
+        ["lock", "replaced-1", "replacement.lock", "spare", "storekey"]
     );
     group.spawn(2);
     group.mqadmin(&join(2)).exits(0, "n2 is a voter");

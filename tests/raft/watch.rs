@@ -43,7 +43,13 @@ impl RouteWatch {
                 let answer = client.call(&namesrv, request, PATIENCE).await.expect("the name server answers");
                 if answer.code == 0 {
                     let route: TopicRouteData = json::from_slice(&answer.body.to_bytes()).expect("a route");
-                    let master = route.broker_datas.first().and_then(|group| group.broker_addrs.get(&0));
+                    // A follower that stands in during an election also has its own ID.
+                    let master = route.broker_datas.first().and_then(|group| {
+                        let addresses = &group.broker_addrs;
+                        addresses
+                            .get(&0)
+                            .filter(|master| addresses.values().filter(|it| it == master).count() == 1)
+                    });
                     let mut changes = changes.lock().unwrap();
                     if let Some(master) = master
                         && changes.last().is_none_or(|(_, last)| last != master)

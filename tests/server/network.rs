@@ -139,7 +139,7 @@ fn the_default_bind_address_accepts_both_families_on_every_port() {
     let folder = tempfile::tempdir().unwrap();
     // Without an option on the socket, this sysctl would exclude IPv4.
     let setup = "ip link set lo up && echo 1 > /proc/sys/net/ipv6/bindv6only; exec \"$@\"";
-    let settings = "brokerIP1=::1 healthPort=5558 grpcServerPort=8081 enableDLegerCommitLog=true dLegerGroup=g \
+    let settings = "brokerIP1=2001:db8::1 healthPort=5558 grpcServerPort=8081 enableDLegerCommitLog=true dLegerGroup=g \
                     dLegerSelfId=n0 dLegerPeers=n0-[::1]:10913 mappedFileSizeCommitLog=1048576";
     let mut process = Process::new("unshare");
     process.args(["-n", "sh", "-c", setup, "sh", MQBROKER]).args(settings.split(' '));

@@ -22,7 +22,9 @@ pub(crate) async fn master_address(caller: &Caller, namesrv: &str, group: &str) 
     let request = Command::request(RequestCode::GetRouteinfoByTopic).with_field("topic", TOPIC);
     let Answer::Done(answer) = caller.call(namesrv, request, PATIENCE, &[]).await else { return None };
     let route: TopicRouteData = json::from_slice(&answer.body.to_bytes()).ok()?;
-    route.broker_datas.iter().find(|data| data.broker_name == group)?.broker_addrs.get(&0).cloned()
+    let addresses = &route.broker_datas.iter().find(|data| data.broker_name == group)?.broker_addrs;
+    // A follower that stands in during an election also has its own ID, and is no claim that it leads.
+    addresses.get(&0).filter(|master| addresses.values().filter(|it| it == master).count() == 1).cloned()
 }
 
 /// Asks a name server for the host of broker 0; an error if it names none. `None` is an address of no node.

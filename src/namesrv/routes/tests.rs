@@ -155,7 +155,7 @@ fn announce(table: &mut RouteTable, incarnation: &str, epoch: i64, replaced: &st
 }
 
 pub(super) fn restarted(table: &RouteTable) -> RouteTable {
-    RouteTable::with_owners(table.owners_after(0).unwrap().1, NOW)
+    RouteTable::with_owners(table.owners_after(u64::MAX).unwrap().1, NOW)
 }
 
 #[test]

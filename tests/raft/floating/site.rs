@@ -97,7 +97,10 @@ impl Site {
         for group in 0..self.groups {
             process.arg("-c").arg(self.file(group, host));
         }
-        process.args(["-n", &self.servers.namesrv_addr.to_string()]).args(&self.settings);
+        process
+            .args(["-n", &self.servers.namesrv_addr.to_string()])
+            .args(&self.servers.settings)
+            .args(&self.settings);
         process
     }
 

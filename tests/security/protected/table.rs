@@ -2,7 +2,7 @@
 
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
-use super::{PROTECTED, Site};
+use super::{OUTSIDE, PROTECTED, Site};
 use crate::harness::{GROUP, Peer, Servers, route_lookup, wait};
 
 /// They export the log or secrets, destroy data, or reconfigure a server.
@@ -42,6 +42,7 @@ fn is_protected(code: RequestCode) -> Option<bool> {
 #[ignore = "needs root"]
 async fn a_stranger_gets_only_the_open_requests_on_every_port() {
     let site = Site::start(&[]).await;
+    site.mqadmin_on(OUTSIDE, "updateNamesrvConfig -k brokerEnrollmentSeconds -v 0").exits(0, "success");
     let leader = site.leader().await;
     let gateway = Peer::new(&site.gateway);
     let behind_gateway = wait("a route at the gateway", async || {
