@@ -339,6 +339,11 @@ impl Run {
                 (own.term, own.is_reverted) = (u8::try_from(own.log.last()?.term).unwrap(), true);
                 (own.voted_for, own.barrier, own.tail_bound) = (None, None, None);
                 (own.committed, own.imaged) = (own.committed.min(len), own.imaged.min(len));
+                // No rule can recall an election that all of its voters have forgotten.
+                let Group { stores, elections, .. } = &self.group;
+                let is_remembered = |it: &Election| stores.iter().any(|store| store.term >= it.term);
+                let had_majority = |it: &&Election| it.log.membership().is_majority(it.votes) || it.is_won;
+                ensure(elections.iter().filter(had_majority).all(is_remembered))?;
             }
             Fault::PromoteByForce => {
                 ensure(!was_leader && own.barrier.is_none() && self.group.fenced == 0)?;
