@@ -60,12 +60,22 @@ advance() {
   return 1
 }
 
+# forget GROUP: succeeds when the name servers no longer expect a retired group, or if nothing has deleted its StatefulSet.
+forget() {
+  local set=$RELEASE-$1 response
+  if api "/apis/apps/v1/namespaces/$NAMESPACE/statefulsets/$set" > /dev/null 2>&1; then return; fi
+  api "$pods_path?labelSelector=quorate/server=$set" | jq --exit-status '.items == []' > /dev/null || return
+  response=$(mqadmin forgetGroup -g "$1" 2>&1) || [[ $response == *"no name server remembers"* ]] || { report "$set" "waiting: $response" && return 1; }
+  report "$set" retired
+}
+
 : "${GROUP_NAMES:?}"
 while :; do
   is_done=true
   # Outdated brokers do not register with a name server that this upgrade adds, but all know the first one.
   for group in $GROUP_NAMES; do advance "${RELEASE:?}-$group" -n "${NAMESRV_ADDR%%;*}" -g "$group" || is_done=false; done
   advance "$RELEASE-namesrv" -g "${GROUP_NAMES// /,}" || is_done=false
+  for group in ${RETIRED_NAMES:-}; do $is_done && forget "$group" || is_done=false; done
   if $is_done; then exit; fi
   sleep 1
 done

@@ -93,6 +93,7 @@ spec:
         - {name: NAMESPACE, value: {{ quote .root.Release.Namespace }}}
         - {name: CLUSTER_NAME, value: {{ quote $values.clusterName }}}
         - {name: GROUP_NAMES, value: {{ join " " $names | quote }}}
+        - {name: RETIRED_NAMES, value: {{ join " " $values.retiredGroups | quote }}}
         - {name: REPLICAS, value: {{ quote $values.replicas }}}
         {{- if eq .component "preflight" }}
         {{- $broker := include "quorate.brokerArgs" (dict "root" .root "values" $values.broker "group" (first $names)) }}
