@@ -19,6 +19,7 @@ use super::context::Context;
 use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
 use super::manage::admin::Admin;
+use super::manage::lag_causes::Watches;
 use super::manage::new_connections::ConnectionCheck;
 use super::manage::settings::Settings;
 use super::manage::users::UserAdmin;
@@ -55,6 +56,7 @@ pub(crate) struct Broker {
     pub(crate) relay: Arc<Relay>,
     pub(crate) restores: Arc<Restores>,
     pub(crate) lite: Arc<Lite>,
+    pub(crate) watches: Arc<Watches>,
     pub(crate) users: UserAdmin,
     pub(crate) connection_check: ConnectionCheck,
     /// Empty except during an online migration.
@@ -98,6 +100,7 @@ impl Broker {
             pop: Arc::clone(&self.pop),
             relay: Arc::clone(&self.relay),
             lite: Arc::clone(&self.lite),
+            watches: Arc::clone(&self.watches),
         })
     }
 }

@@ -134,6 +134,7 @@ requests! {
     view_message_by_id = ViewMessageById header(ViewMessageRequestHeader) => bytes(Bytes);
     /// Like [`view_message_by_id`], but also returns fillers and purged messages.
     read_commit_log = ReadCommitLog header(ViewMessageRequestHeader) => bytes(Bytes);
+    find_key = FindKey header(FindKeyRequestHeader) => json(KeyPlaces);
     get_message_history = GetMessageHistory header(GetMessageHistoryRequestHeader) json(GroupList) => json(MessageHistories);
     explain_lag = ExplainLag header(ExplainLagRequestHeader) => json(LagReport);
     explain_all_lag = ExplainAllLag header(ExplainLagRequestHeader) => json(LagReport);

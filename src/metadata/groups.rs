@@ -145,6 +145,17 @@ impl Groups {
         has_bit(self.read().forbidden.get(group), topic, PAUSE_BIT)
     }
 
+    /// Returns the topics whose deliveries to a group are paused.
+    pub fn paused_topics(&self, group: &Group) -> Vec<Topic> {
+        let state = self.read();
+        let bits = state.forbidden.get(group);
+        bits.into_iter()
+            .flat_map(|bits| bits.keys())
+            .filter(|topic| has_bit(bits, topic, PAUSE_BIT))
+            .cloned()
+            .collect()
+    }
+
     /// Inspects the record of a group's creation, if it has one.
     pub fn first_start<T>(&self, group: &Group, inspect: impl FnOnce(&FirstStart) -> T) -> Option<T> {
         self.read().first_starts.get(group).map(inspect)

@@ -129,8 +129,9 @@ impl Trail {
         self.gaps(queue_id).iter().rfind(|(start, end, _)| (*start..*end).contains(&offset)).map(|gap| gap.2)
     }
 
-    pub fn has_open_gap(&self, queue_id: QueueId) -> bool {
-        self.gaps(queue_id).iter().any(|(_, end, _)| *end == OPEN_END)
+    /// Returns the start of the gap that grows with the group's offset.
+    pub fn open_gap(&self, queue_id: QueueId) -> Option<u64> {
+        self.gaps(queue_id).iter().filter(|(_, end, _)| *end == OPEN_END).map(|(start, ..)| *start).min()
     }
 
     /// Returns the filters with which the group may have read a message.

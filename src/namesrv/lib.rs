@@ -160,7 +160,7 @@ impl Namesrv {
             }
             Code::BrokerHeartbeat => broker::heartbeat(&mut self.routes_mut(), request, now_ms),
             Code::QueryDataVersion => broker::data_version(&mut self.routes_mut(), request, now_ms),
-            Code::GetBrokerClusterInfo => Ok(broker::clusters(&self.routes())),
+            Code::GetBrokerClusterInfo => Ok(broker::clusters(&self.routes(), request)),
             Code::GetBrokerMemberGroup => broker::members(&self.routes(), request),
             Code::WipeWritePermOfBroker => broker::wipe_write_perm(&mut self.routes_mut(), request),
             Code::AddWritePermOfBroker => broker::add_write_perm(&mut self.routes_mut(), request),

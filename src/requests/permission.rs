@@ -38,6 +38,8 @@ pub enum Need {
     OnTopic(Actions),
     /// The same, if the request has the field.
     OnOptionalTopic(Actions),
+    /// At least one topic. The operation omits the others.
+    OnAnyTopic(Actions),
     /// The group in this header field.
     OnGroup(&'static str, Actions),
     /// The same, if the request has the field.

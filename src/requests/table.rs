@@ -7,8 +7,8 @@ use quorate_protocol::remoting::RequestCode;
 
 use crate::misread::Misread::{Go, Java4};
 use crate::permission::Need::{
-    ListGroups, ListTopics, OnCluster, OnEach, OnGroup, OnOptionalGroup, OnOptionalTopic, OnRecord, OnTopic,
-    Peer, Publish, PublishReply, QueueOffsets, Super, UnlessListedSlave,
+    ListGroups, ListTopics, OnAnyTopic, OnCluster, OnEach, OnGroup, OnOptionalGroup, OnOptionalTopic,
+    OnRecord, OnTopic, Peer, Publish, PublishReply, QueueOffsets, Super, UnlessListedSlave,
 };
 use crate::permission::{
     self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
@@ -145,6 +145,7 @@ requests! {
         [OnGroup("consumerGroup", GET), OnOptionalTopic(GET), OnEach(names::topic_list, GET)];
     GetBrokerConsumeStats => Tool, Leader(Repeatable), Open, [OnCluster(GET)];
     GetMessageHistory => Tool, Leader(Repeatable), Open, [OnTopic(SUB_OR_GET)];
+    FindKey => Tool, Leader(Repeatable), Open, [OnAnyTopic(SUB_OR_GET)];
     ExplainLag => Tool, Leader(Repeatable), Open, [OnGroup("group", GET)];
     ExplainAllLag => Tool, Leader(Repeatable), Open, [OnCluster(GET)];
     SkipMessage => Tool, Leader(Change), Protected, [OnTopic(UPDATE), OnGroup("group", UPDATE)];

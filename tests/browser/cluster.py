@@ -64,12 +64,13 @@ class Cluster:
             return remoting.exchange(connection, code, body, **fields).fields
 
     @contextmanager
-    def consumer(self, client: str, group: str, topic: str, queues: list[int]) -> Iterator[socket.socket]:
-        """Connects a consumer that reports these queues as its own, and reads nothing."""
+    def consumer(self, client: str, group: str, topic: str, queues: list[int], **state: object) -> Iterator[socket.socket]:
+        """Connects an orderly consumer that reports these queues as its own, each with this state, and reads nothing."""
         subscriptions = [{"topic": topic, "subString": "*"}]
         data = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": subscriptions}
-        table = {json.dumps({"topic": topic, "brokerName": "broker-a", "queueId": queue}): {"droped": False} for queue in queues}
-        info = json.dumps({"mqTable": table, "subscriptionSet": subscriptions}).encode()
+        table = {json.dumps({"topic": topic, "brokerName": "broker-a", "queueId": queue}): state for queue in queues}
+        properties = {"PROP_CONSUME_TYPE": "CONSUME_PASSIVELY", "PROP_CONSUMEORDERLY": "true", "consumeMessageBatchMaxSize": "1"}
+        info = json.dumps({"properties": properties, "mqTable": table, "subscriptionSet": subscriptions}).encode()
         with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection:
 
             def respond() -> None:

@@ -303,7 +303,7 @@ class Secured(ConsoleTest):
 
         self.page.get_by_role("button", name="Sign out").click()
         self.sign_in("alice", "alice-secret")
-        self.sees("Permission denied")
+        self.sees("Your account cannot see the cluster")
         expect(self.rows()).to_have_count(0)
         self.click("Topics", "link")
         self.page.get_by_label("Open a topic by name").fill("mine")
@@ -311,6 +311,4 @@ class Secured(ConsoleTest):
         self.click("Open")
         expect(self.figure("Queues")).to_have_text("4")
         self.cluster.mqadmin("deleteUser", *cluster, "-u", "alice")
-        wait_for("the end of the session", lambda: self.page.request.get(f"{self.origin}api/session").status == 401)
-        self.page.reload()
         self.sees("Sign in to Quorate")

@@ -16,7 +16,7 @@ class Explain(TaskTest):
         self.cluster.create_topics(["orders"], 1)
         self.cluster.commit("billing", "orders", 0)
         ids = [self.cluster.send("orders", body) for body in (b"good", "poison \u202eevil".encode(), b"next")]
-        with self.cluster.consumer("app@1", "billing", "orders", [0]) as member:
+        with self.cluster.consumer("app@1", "billing", "orders", [0], locked=True, cachedMsgMinOffset=1, cachedMsgMaxOffset=2, cachedMsgCount=2) as member:
             self.pull("billing", "orders")
             self.cluster.commit_as(member, "billing", "orders", 1)
             self.open("groups")
@@ -36,13 +36,25 @@ class Explain(TaskTest):
             expect(self.card("History").locator("tr", has_text="billing").last).to_contain_text(state)
             self.screenshot(f"history-{state}")
 
+    def test_a_key_is_found_without_its_topic(self) -> None:
+        self.cluster.create_topics(["carts", "parcels"], 1)
+        self.cluster.send("carts", b"paid", KEYS="order-7", TAGS="paid")
+        self.cluster.send("parcels", b"sent", KEYS="order-7", TAGS="shipped")
+        self.open("messages")
+        self.fill("Search by", "Key")
+        self.fill("Key", "order-7")
+        self.page.keyboard.press("Enter")
+        self.sees("carts · paid")
+        self.sees("parcels · shipped")
+
     def test_the_search_filters_by_sql92(self) -> None:
         self.cluster.create_topics(["payments"], 1)
-        for amount in ("50", "500"):
-            self.cluster.send("payments", f"paid {amount}".encode(), amount=amount)
+        for amount in ("50", "100.5"):
+            self.cluster.send("payments", f"paid {amount}".encode(), amount=amount, region="eu")
         self.open("messages?topic=payments")
         expect(self.rows()).to_have_count(2)
-        self.fill("SQL92 filter", "amount > 100")
+        example = self.page.get_by_label("SQL92 filter").get_attribute("placeholder") or ""
+        self.fill("SQL92 filter", example)
         self.page.keyboard.press("Enter")
         expect(self.rows()).to_have_count(1)
-        self.sees("paid 500")
+        self.sees("paid 100.5")

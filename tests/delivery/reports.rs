@@ -18,7 +18,7 @@ impl World {
         for id in 0..self.ledger.next_id() {
             let ask = request(RequestCode::GetMessageHistory, &[("topic", TOPIC), ("key", &id.to_string())]);
             let Ok(response) = self.cluster.ask(ask).await else { continue };
-            let MessageHistories { messages } = response.json().unwrap();
+            let MessageHistories { messages, .. } = response.json().unwrap();
             let history = messages.into_iter().next().unwrap_or_default();
             if history.events.is_empty()
                 || history.groups.iter().any(|row| row.state == DeliveryState::Expired)

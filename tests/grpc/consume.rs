@@ -265,6 +265,25 @@ async fn only_unacknowledged_messages_return_until_they_are_dead_letters() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_skipped_message_becomes_one_dead_letter_and_its_consumer_keeps_the_later_ones() {
+    let (cluster, client, peer) = start().await;
+    peer.send_texts("T", &["poison", "b", "c"]).await;
+    let held = receive(&client, &simple("Fifo"), 3).await;
+    let fields =
+        [("group", "Fifo"), ("topic", "T"), ("queueId", "0"), ("offset", "0"), ("deadLetter", "true")];
+    peer.ok(crate::harness::request(quorate_protocol::remoting::RequestCode::SkipMessage, &fields)).await;
+    assert_empty(&client, &simple("Fifo")).await;
+    // The SDK gives up on its own later, and repeats the call if the response is lost.
+    for message in [&held[0], &held[1], &held[1]] {
+        assert_eq!(forward(&client, "Fifo", handle(message)).await, Code::Ok);
+    }
+    ack(&client, "Fifo", &held[2..]).await;
+    assert_eq!(texts(&peer.queue("%DLQ%Fifo", 0).await), ["poison", "b"]);
+    assert_eq!(peer.committed("Fifo", "T", 0).await, Ok(3));
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn an_expired_handle_is_rejected_and_that_of_the_redelivery_is_accepted() {
     let (cluster, client, peer) = start().await;

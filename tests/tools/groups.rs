@@ -131,6 +131,71 @@ async fn a_new_group_gets_users_and_consumers_before_it_gets_producers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_change_and_no_search_succeeds_without_a_group_that_is_down() {
+    let (a, mut b) = two_groups(&[CREDENTIALS, ENFORCING].concat()).await;
+    let changes = [
+        ("updateTopic -t T", "deleteTopic -t T"),
+        ("updateSubGroup -g G", "deleteSubGroup -g G"),
+        ("updateQuota -t T --sendRate 5", "deleteQuota -t T"),
+        ("createUser -u alice -p alice-secret", "deleteUser -u alice"),
+    ];
+    for (creation, _) in changes {
+        succeeds(&a, &format!("{creation} -c DefaultCluster")).await;
+    }
+    ok(&a.peer(0), ADMIN, request::commit("G", "T", 0, 0)).await;
+    b.stop_replicas(&|_| true).await;
+    wait("the end of its route", async || perm(&a, "T", "broker-b").await.is_none().then_some(())).await;
+    for (_, deletion) in changes {
+        command(&a, &format!("{deletion} -c DefaultCluster")).await.complained(1, "nothing was changed");
+    }
+    for line in [
+        "updateTopic -c DefaultCluster -t U",
+        "updateBrokerConfig -c DefaultCluster -k maxMessageSize -v 100000",
+        "listUser -c DefaultCluster",
+        "consumerProgress -g G",
+        "explainLag -g G",
+        "messageHistory -k key",
+        "messageHistory -t T -k key",
+        "queryMsgByKey -t OnlyThere -k key",
+        "printMsg -t T",
+        "resetOffsetByTime -g G -t T -s now",
+        "resumeGroup -g G -t T",
+        "purgeTopic -t T",
+    ] {
+        command(&a, line).await.complained(1, "group broker-b is down");
+    }
+    assert!(command(&a, "health").await.failed().printed().contains("forgetGroup -g broker-b"));
+    b.start_stopped().await;
+    succeeds(&a, "health --wait 90").await;
+    assert!(!drift(&a).await.contains("alice"));
+
+    b.stop().await;
+    wait("the retirement", async || command(&a, "forgetGroup -g broker-b").await.is_success().then_some(()))
+        .await;
+    for (_, deletion) in changes.iter().rev() {
+        succeeds(&a, &format!("{deletion} -c DefaultCluster")).await;
+    }
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_gets_the_type_that_it_has_in_another_group() {
+    let (a, b) = two_groups(&[]).await;
+    let (first, second) = (a.address(0), b.address(0));
+    succeeds(&a, &format!("updateTopic -b {first} -t T -a +message.type=FIFO")).await;
+    await_perm(&a, "T", "broker-a", 6).await;
+    command(&a, &format!("updateTopic -b {second} -t T -a +message.type=NORMAL"))
+        .await
+        .complained(1, "has the type FIFO");
+    succeeds(&a, "updateTopic -c DefaultCluster -t T").await;
+    assert_eq!(b.peer(0).ask(request::topic_config("T")).await.attributes["message.type"], "FIFO");
+    b.peer(0).ok(update_topic("T", 4, "+message.type=NORMAL")).await;
+    assert!(drift(&a).await.contains("topics differ from those in"));
+    b.stop().await;
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_paused_consumer_group_is_paused_in_a_new_group_too() {
     let (a, b) = two_groups(&[]).await;
     let (old, new) = (a.peer(0), b.peer(0));

@@ -51,10 +51,7 @@ impl Scope {
         warn_of_ignored_cluster(self.broker.as_ref(), self.cluster.as_ref(), out);
         let addresses = match &self.broker {
             Some(address) => vec![address.trim().to_owned()],
-            None => {
-                let groups = session.broker_groups(self.cluster.as_deref()).await?;
-                groups.into_iter().flat_map(|group| group.broker_addrs.into_values()).collect()
-            }
+            None => session.members(self.cluster.as_deref(), out).await?,
         };
         if addresses.is_empty() {
             bail!(

@@ -6,6 +6,7 @@ use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, KvTable};
 use serde::Serialize;
 
 use crate::client::Session;
+use crate::client::require_up;
 use crate::ops::broker::runtime_info;
 use crate::program::Output;
 
@@ -55,11 +56,14 @@ impl ClusterList {
     async fn rows(&self, session: &Session, out: &mut Output<'_>) -> Result<Vec<Row>> {
         let info = match &self.cluster {
             Some(cluster) => only(cluster, session.groups_of(cluster).await?),
-            None => session.cluster_info().await?,
+            None => session.known_groups().await?,
         };
         let mut rows = Vec::new();
         for (cluster, names) in &info.cluster_addr_table {
             for broker in names.iter().filter_map(|name| info.broker_addr_table.get(name)) {
+                if let Err(down) = require_up(broker) {
+                    out.notice(down);
+                }
                 for (id, address) in &broker.broker_addrs {
                     let runtime = runtime_info(session, address).await;
                     let runtime = runtime.map_err(|error| out.problem(&error)).ok();

@@ -10,10 +10,11 @@ use quorate_protocol::remoting::body::{LagCause, MessageModel, QueueLag};
 use quorate_protocol::remoting::version;
 use serde_json::json;
 
+use super::running_info::report;
 use crate::client::{Problems, Session, only};
 use crate::ops::consumers::connections;
 use crate::ops::explain;
-use crate::ops::running_info::RunningInfo;
+use crate::ops::running_info;
 use crate::program::{Output, escape, write_file};
 
 /// Options of `consumerStatus`.
@@ -39,8 +40,8 @@ impl ConsumerStatus {
         let (address, consumers) =
             connections(session, &group, self.broker.as_deref().map(str::trim)).await?;
         if let Some(client_id) = &self.client_id {
-            let info = RunningInfo::of(session, &address, &group, client_id.trim(), self.jstack).await?;
-            info.report().iter().try_for_each(|line| out.line(line))?;
+            let info = running_info::of(session, &address, &group, client_id.trim(), self.jstack).await?;
+            report(&info).iter().try_for_each(|line| out.line(line))?;
             return out.json(&info);
         }
         if consumers.connection_set.is_empty() {
@@ -54,13 +55,13 @@ impl ConsumerStatus {
         let mut clients = Vec::new();
         for client in &consumers.connection_set {
             let (id, version) = (&client.client_id, version::name(client.version));
-            let info = RunningInfo::of(session, &address, &group, id, self.jstack).await;
+            let info = running_info::of(session, &address, &group, id, self.jstack).await;
             let Some(info) = out.or_problem(info.with_context(|| format!("client {id}"))) else { continue };
             // JSON output contains the state itself.
             if out.is_table() {
                 let path = PathBuf::from(now_ms.to_string()).join(file_name(id));
                 let text: String =
-                    info.report().iter().flat_map(|line| [escape(line), "\n".to_owned()]).collect();
+                    report(&info).iter().flat_map(|line| [escape(line), "\n".to_owned()]).collect();
                 write_file(&path, text.as_bytes())?;
                 out.line(format_args!(
                     "{:<10} {id:<40} {version:<20} {}",
@@ -72,7 +73,8 @@ impl ConsumerStatus {
         }
         let subscriptions: Vec<_> = clients.iter().map(|(_, _, info)| info.subscriptions()).collect();
         let are_same = subscriptions.windows(2).all(|pair| pair[0] == pair[1]);
-        let mut stalls: Vec<_> = clients.iter().flat_map(|(id, _, info)| info.stalls(id, now_ms)).collect();
+        let mut stalls: Vec<_> =
+            clients.iter().flat_map(|(id, _, info)| running_info::stalls(info, id, now_ms)).collect();
         stalls.extend(blocked_queues(session, &address, &group).await);
         // In clustering mode, a queue with two readers means that the clients disagree about the assignment.
         let mut assigned = BTreeSet::new();
@@ -99,8 +101,12 @@ impl ConsumerStatus {
 async fn blocked_queues(session: &Session, address: &str, group: &Group) -> Vec<String> {
     let brokers = session.broker_groups(None).await.unwrap_or_else(|_| vec![only(address)]);
     // Apache RocketMQ cannot tell.
-    let report = explain::lag(session, &brokers, Some(group), explain::AFTER, &mut Problems::default()).await;
-    let blocked = report.queues.into_iter().filter(|queue| queue.cause == LagCause::Blocked);
+    let report =
+        explain::watch_lag(session, &brokers, Some(group), explain::AFTER, &mut Problems::default()).await;
+    let blocked = report
+        .queues
+        .into_iter()
+        .filter(|queue| matches!(queue.cause, LagCause::Blocked | LagCause::Stalled));
     let line = |QueueLag { topic, broker_name, queue_id, reason, .. }| {
         format!(
             "queue {queue_id} of {topic} on {broker_name} is blocked: {reason}; see mqadmin explainLag -g {group}"

@@ -21,7 +21,7 @@ struct Filter {
     /// Only these unique message IDs or offset message IDs, comma-separated
     #[arg(short = 'i', long = "msgId", value_delimiter = ',', conflicts_with_all = ["begin", "end"])]
     ids: Vec<String>,
-    /// Only dead letters stored at or after this time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Only dead letters stored at or after this time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'b', long = "beginTimestamp", value_parser = time::parse_option)]
     begin: Option<i64>,
     /// Only dead letters stored before this time
@@ -37,7 +37,10 @@ impl Filter {
         }
         // A misspelled group must not look like one without dead letters.
         let is_missing = async |topic: Topic| {
-            session.route(&topic).await.is_err_and(|error| is_refused(&error, ResponseCode::TopicNotExist))
+            session
+                .whole_route(&topic)
+                .await
+                .is_err_and(|error| is_refused(&error, ResponseCode::TopicNotExist))
         };
         if is_missing(Topic::dlq_of(&group)).await && is_missing(Topic::retry_of(&group)).await {
             bail!(

@@ -1,10 +1,13 @@
 //! `explainLag`, `skipMessage`, `pauseGroup`, `resumeGroup`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
 use quorate_base::model::{Group, Topic};
-use quorate_protocol::remoting::body::{LagReport, MemberFilter, QueueLag};
+use quorate_protocol::remoting::body::{
+    BlockingMessage, LagCause, LagReport, MemberFilter, QueueLag, Suspects,
+};
 use quorate_protocol::remoting::header::SkipMessageRequestHeader;
 use serde_json::json;
 
@@ -21,7 +24,7 @@ pub(super) struct ExplainLag {
     /// Only this topic
     #[arg(short = 't', long = "topic")]
     topic: Option<String>,
-    /// How long a message must have waited before its queue counts as blocked, unread or slow
+    /// How long a message must have waited, and how long a consumer that seems stuck is watched
     #[arg(long, value_name = "SECONDS", default_value_t = explain::AFTER.as_secs())]
     after: u64,
 }
@@ -30,21 +33,31 @@ impl ExplainLag {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let (group, brokers) = (Group::new(self.group.trim()), session.broker_groups(None).await?);
         let mut report =
-            explain::lag(session, &brokers, Some(&group), Duration::from_secs(self.after), out).await;
+            explain::watch_lag(session, &brokers, Some(&group), Duration::from_secs(self.after), out).await;
         if let Some(topic) = self.topic.as_deref().map(str::trim) {
-            report.queues.retain(|queue| queue.topic.as_str() == topic);
+            report.queues.retain(|queue| explain::is_of(queue, &Topic::new(topic)));
             report.filters.retain(|filter| filter.topic.as_str() == topic);
         }
-        if report.queues.is_empty() && out.all_well() {
+        if report.broadcasts {
+            out.line(format_args!("The lag of group {group} is unknown, because its consumers broadcast and keep their own offsets."))?;
+        } else if report.queues.is_empty() && report.refusals.is_empty() && out.all_well() {
             consumers::require_offsets(session, &brokers, &group).await?;
-            out.line(format_args!("Group {group} has no lag."))?;
+            let scope = self
+                .topic
+                .as_ref()
+                .map(|topic| format!(" in the queues of topic {topic}"))
+                .unwrap_or_default();
+            out.line(format_args!("Group {group} has no lag{scope}."))?;
         }
         print(&report, out)?;
-        out.json(&json!({ "group": group, "queues": report.queues, "filters": report.filters }))
+        out.json(&json!({
+            "group": group, "queues": report.queues, "filters": report.filters, "refusals": report.refusals,
+            "broadcasts": report.broadcasts,
+        }))
     }
 }
 
-fn print(LagReport { queues, filters }: &LagReport, out: &mut Output<'_>) -> Result<()> {
+fn print(LagReport { queues, filters, refusals, .. }: &LagReport, out: &mut Output<'_>) -> Result<()> {
     const WIDTHS: &[usize] = &[20, 12, 4, 8, 8, 11];
     if !queues.is_empty() {
         out.titles(WIDTHS, "#Topic|#Broker Name|#QID|#Lag|#Age (s)|#Cause|#Reason")?;
@@ -52,23 +65,17 @@ fn print(LagReport { queues, filters }: &LagReport, out: &mut Output<'_>) -> Res
     for QueueLag { topic, broker_name, queue_id, lag, lag_age_ms, cause, reason, .. } in queues {
         out.row(WIDTHS, &[topic, broker_name, queue_id, lag, &(lag_age_ms / 1000), cause, reason])?;
     }
-    for QueueLag { group, topic, broker_name, queue_id, blocking, .. } in queues {
-        let Some(message) = blocking else { continue };
-        out.line(format_args!(
-            "\nMessage {} blocks queue {queue_id} of {topic} on {broker_name}.",
-            message.msg_id
-        ))?;
-        let is_plain = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "%_-+".contains(c));
-        let quoted = |name: &str| {
-            if is_plain(name) { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
-        };
-        let (group, topic) = (quoted(group.as_str()), quoted(topic.as_str()));
-        out.line(format_args!("  To read it:  mqadmin queryMsgById -i {}", message.offset_msg_id))?;
-        out.line(format_args!(
-            "  To make it a dead letter:  mqadmin skipMessage -g {group} -t {topic} -b {broker_name} -i {queue_id} --offset {} --deadLetter",
-            message.queue_offset
-        ))?;
+    // A member that is stuck has the same advice for each of its queues.
+    let mut printed = BTreeSet::new();
+    for lines in queues.iter().map(advice).filter(|lines| !lines.is_empty() && printed.insert(lines.clone()))
+    {
+        out.line("")?;
+        lines.iter().try_for_each(|line| out.line(line))?;
     }
+    if !refusals.is_empty() {
+        out.line("\nThe brokers have recently rejected requests of the group, or of its users:")?;
+    }
+    refusals.iter().try_for_each(|refusal| out.line(format_args!("  {}", explain::describe(refusal))))?;
     if !filters.is_empty() {
         out.line("\nThe members have different subscriptions, so each skips or holds messages that another one wants:")?;
     }
@@ -80,6 +87,57 @@ fn print(LagReport { queues, filters }: &LagReport, out: &mut Output<'_>) -> Res
         ))?;
     }
     Ok(())
+}
+
+/// Returns what an operator can do about a queue.
+fn advice(queue: &QueueLag) -> Vec<String> {
+    let QueueLag { topic, broker_name, queue_id, client_id, .. } = queue;
+    let (group, place) =
+        (quoted(queue.group.as_str()), format!("queue {queue_id} of {topic} on {broker_name}"));
+    let client = client_id.as_ref().map_or_else(|| "its consumer".into(), |id| format!("client {id}"));
+    let threads = client_id
+        .as_ref()
+        .map(|id| format!("  To see its threads:  mqadmin consumerStatus -g {group} -i {} -s", quoted(id)));
+    let mut lines = Vec::new();
+    if let Some(BlockingMessage { msg_id, offset_msg_id, queue_offset, needs_restart, .. }) = &queue.blocking
+    {
+        let (topic, broker_name) = (quoted(topic.as_str()), quoted(broker_name));
+        lines.push(format!("Message {msg_id} blocks {place}."));
+        lines.push(format!("  To read it:  mqadmin queryMsgById -i {offset_msg_id}"));
+        lines.push(format!(
+            "  To make it a dead letter:  mqadmin skipMessage -g {group} -t {topic} -b {broker_name} -i {queue_id} --offset {queue_offset} --deadLetter"
+        ));
+        lines.extend(needs_restart.then(|| format!("  Then restart {client}, which keeps working on it.")));
+    } else if let Some(Suspects { first, last, offset_msg_id, batch_size }) = &queue.suspects {
+        let (messages, remedy) = match batch_size {
+            _ if first == last => (format!("The message at offset {first}"), "No skip reaches it. Correct the listener, and restart it.".into()),
+            Some(_) => (format!("One of the messages at the offsets {first} to {last}"), format!("To find it, restart {client} with a batch size of 1.")),
+            None => (
+                format!("One of the messages at the offsets {first} to {last}"),
+                "The client does not report its batch size. If the listener gets single messages, it is the first.".into(),
+            ),
+        };
+        lines.push(format!("{messages} of {place} holds up {client}."));
+        lines.push(format!("  To read the one at offset {first}:  mqadmin queryMsgById -i {offset_msg_id}"));
+        lines.push(format!("  {remedy}"));
+    } else if queue.cause == LagCause::Stalled {
+        lines.push(format!(
+            "No single message explains why {client} makes no progress. Check its log and what it depends on."
+        ));
+        lines.extend(threads);
+    } else if let Some(paused) = &queue.paused_topic {
+        lines.push(format!(
+            "To resume {paused}:  mqadmin resumeGroup -g {group} -t {}",
+            quoted(paused.as_str())
+        ));
+    }
+    lines
+}
+
+/// Quotes a name for a shell. Clients choose their IDs.
+fn quoted(name: &str) -> String {
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "%_-+.@".contains(c));
+    if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
 }
 
 /// Options of `skipMessage`.
@@ -96,7 +154,7 @@ pub(super) struct SkipMessage {
     /// Queue ID
     #[arg(short = 'i', long = "queueId")]
     queue_id: i32,
-    /// Queue offset of the message; the command fails unless it is the group's first unconsumed one
+    /// Queue offset of the message; the command fails unless it is the first unconsumed one that the group's filter accepts
     #[arg(long)]
     offset: u64,
     /// Keep the message as a dead letter, which redeliverDeadLetters can deliver again
@@ -152,6 +210,16 @@ impl GroupOnTopic {
             let verb = if paused { "Paused" } else { "Resumed" };
             out.line(format_args!("{verb} group {group} on topic {topic} at {}.", done.join(", ")))?;
         }
-        out.json(&json!({ "group": group, "topic": topic, "paused": paused, "brokerNames": done }))
+        let fetched = if paused && !done.is_empty() {
+            explain::fetched(session, &group, &topic).await
+        } else {
+            Some(0)
+        };
+        match fetched {
+            Some(0) => {}
+            Some(count) => out.note(format_args!("consumers have already fetched {count} messages, and still process them")),
+            None => out.note("consumers still process what they have already fetched; not all of them report how much that is"),
+        }
+        out.json(&json!({ "group": group, "topic": topic, "paused": paused, "brokerNames": done, "fetched": fetched }))
     }
 }

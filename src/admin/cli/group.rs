@@ -15,10 +15,12 @@ use super::json_input;
 use super::options::Where;
 use super::time::timestamp_s;
 use super::topic::parse_attributes;
+use crate::client::require_up;
 use crate::client::{Session, is_refused, only};
 use crate::ops::consumers::{clients_of_queues, connections, consume_stats, consume_stats_in, totals_in};
 use crate::ops::{group, topic};
 use crate::program::{Output, front};
+use quorate_protocol::remoting::body::BrokerData;
 
 /// Options of `updateSubGroup`.
 #[derive(Debug, clap::Args)]
@@ -165,7 +167,7 @@ impl DeleteSubGroup {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let group = Group::new(self.group.trim());
         let clean_offset = self.remove_offset.unwrap_or(false);
-        let masters = self.target.masters(session, out).await?;
+        let masters = self.target.all_masters(session, out).await?;
         let cluster = self.target.cluster.as_deref().filter(|_| self.target.broker.is_none()).map(str::trim);
         let count = async {
             let (mut offsets, mut messages) = (0, json!({}));
@@ -355,8 +357,22 @@ async fn all(session: &Session, out: &mut Output<'_>) -> Result<()> {
     ))?;
     let mut rows = Vec::new();
     // A group that pops has several retry topics.
-    let mut groups: BTreeSet<Group> = session.topics().await?.iter().filter_map(Topic::retry_group).collect();
-    let mut totals = all_totals(session).await.unwrap_or_default();
+    let topics = BTreeSet::from_iter(session.topics().await?);
+    let mut groups: BTreeSet<Group> = topics.iter().filter_map(Topic::retry_group).collect();
+    let brokers = session.broker_groups(None).await.unwrap_or_default();
+    brokers.iter().filter_map(|group| require_up(group).err()).for_each(|down| out.problem(&down));
+    let mut totals = all_totals(session, &brokers).await.unwrap_or_default();
+    // The name of a POP retry topic has the form `%RETRY%group_topic`.
+    let owner = |name: &Group| {
+        let prefixes = name
+            .as_str()
+            .match_indices('_')
+            .map(|(at, _)| (Group::new(&name.as_str()[..at]), Topic::new(&name.as_str()[at + 1..])));
+        prefixes
+            .filter(|_| !totals.contains_key(name))
+            .find(|(group, topic)| totals.contains_key(group) && topics.contains(topic))
+    };
+    groups = groups.into_iter().map(|name| owner(&name).map_or(name, |(group, _)| group)).collect();
     // A group with lite topics needs no retry topic.
     groups.extend(totals.iter().filter(|(_, totals)| totals.is_lite).map(|(group, _)| group.clone()));
     for group in groups {
@@ -384,10 +400,10 @@ async fn all(session: &Session, out: &mut Output<'_>) -> Result<()> {
 }
 
 /// Adds up the totals of all broker groups, if each reports them.
-async fn all_totals(session: &Session) -> Option<BTreeMap<Group, GroupTotals>> {
+async fn all_totals(session: &Session, groups: &[BrokerData]) -> Option<BTreeMap<Group, GroupTotals>> {
     let mut all = BTreeMap::<Group, GroupTotals>::new();
-    for brokers in session.broker_groups(None).await.ok()? {
-        for (group, part) in totals_in(session, &brokers, false).await.ok()?? {
+    for brokers in groups {
+        for (group, part) in totals_in(session, brokers, false).await.ok()?? {
             let sum = all.entry(group).or_default();
             sum.diff += part.diff;
             sum.is_lite |= part.is_lite;

@@ -30,7 +30,7 @@ impl GetConsumerConfig {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let group = Group::new(self.group.trim());
         let mut found = Vec::new();
-        for (name, brokers) in session.cluster_info().await?.broker_addr_table {
+        for (name, brokers) in session.known_groups().await?.broker_addr_table {
             let all = out.or_problem(group::configs(session, &brokers).await);
             let Some(config) = all.and_then(|mut all| all.remove(&group)) else {
                 continue;

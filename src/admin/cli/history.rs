@@ -1,6 +1,7 @@
 //! `purgeTopic`, `topicSize`.
 
 use anyhow::{Result, bail};
+use indicatif::HumanBytes;
 use quorate_base::model::Topic;
 use quorate_protocol::remoting::body::{BrokerData, TopicSize};
 use serde::Serialize;
@@ -31,7 +32,7 @@ impl Scope {
         }
         let cluster = self.cluster.as_deref().map(str::trim);
         let Some(topic) = topic else { return session.broker_groups(cluster).await };
-        let mut groups = session.route(topic).await?.broker_datas;
+        let mut groups = session.whole_route(topic).await?.broker_datas;
         groups.retain(|group| cluster.is_none_or(|cluster| group.cluster == cluster));
         if groups.is_empty() {
             let scope = cluster.map(|cluster| format!(" of cluster \"{cluster}\"")).unwrap_or_default();
@@ -52,7 +53,7 @@ pub(super) struct PurgeTopic {
     /// Topic name
     #[arg(short = 't', long)]
     topic: String,
-    /// Purge only messages stored before this time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Purge only messages stored before this time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     /// [default: all stored messages]
     #[arg(long, value_name = "TIME", value_parser = time::parse_past)]
     before: Option<i64>,
@@ -105,6 +106,9 @@ pub(super) struct ShowTopicSize {
     /// Topic name [default: all topics that have messages]
     #[arg(short = 't', long)]
     topic: Option<String>,
+    /// Print sizes in KiB, MiB and GiB
+    #[arg(short = 'H', long)]
+    human: bool,
     #[command(flatten)]
     scope: Scope,
 }
@@ -129,7 +133,19 @@ impl ShowTopicSize {
         out.titles(&WIDTHS, "#Broker Name|#Topic|#Messages|#LocalMessages|#LocalBytes|#TieredBytes")?;
         for Row { broker_name, size } in &rows {
             let TopicSize { topic, messages, local_messages, local_bytes, tiered_bytes } = size;
-            out.row(&WIDTHS, &[broker_name, topic, messages, local_messages, local_bytes, tiered_bytes])?;
+            let [local, tiered] = [local_bytes, tiered_bytes]
+                .map(|bytes| if self.human { HumanBytes(*bytes).to_string() } else { bytes.to_string() });
+            out.row(&WIDTHS, &[broker_name, topic, messages, local_messages, &local, &tiered])?;
+        }
+        let sum =
+            |of: fn(&TopicSize) -> u64| rows.iter().map(|row| of(&row.size)).fold(0, u64::saturating_add);
+        let (local, tiered) =
+            (HumanBytes(sum(|size| size.local_bytes)), HumanBytes(sum(|size| size.tiered_bytes)));
+        if out.is_table() && out.all_well() {
+            out.note(format_args!(
+                "{} messages in total, with {local} local and {tiered} tiered",
+                sum(|size| size.messages)
+            ));
         }
         out.json(&rows)
     }

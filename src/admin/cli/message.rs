@@ -138,7 +138,7 @@ async fn find(
 ) -> Result<Found> {
     let position = OffsetMessageId::parse(id);
     // Unique ids look like offset ids; only those that name a known broker can be one.
-    let route = session.route(route_of).await?;
+    let route = session.whole_route(route_of).await?;
     let known = position.and_then(|position| Some((position, group_at(&route.broker_datas, position)?)));
     if let Some((position, group)) = known {
         return view(session, Some(topic), group, position).await;
@@ -150,7 +150,10 @@ async fn find(
         return Ok(found);
     }
     let Some(position) = position.filter(|position| (1..u16::MAX).contains(&position.host.port())) else {
-        bail!("message {id} not found in topic {topic}");
+        anyhow::ensure!(out.all_well(), "message {id} is in none of the broker groups that have responded");
+        bail!(
+            "message {id} not found in topic {topic} among those of the last 3 days; messageHistory also searches older ones"
+        );
     };
     view_elsewhere(session, Some(topic), &route.broker_datas, (id, position)).await
 }
@@ -203,10 +206,10 @@ pub(super) struct QueryMsgByKey {
     /// Message key
     #[arg(short = 'k', long = "msgKey")]
     key: String,
-    /// Earliest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Earliest store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'b', long = "beginTimestamp", value_parser = super::time::parse_option, default_value_t = 0)]
     begin: i64,
-    /// Latest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Latest store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTimestamp", value_parser = super::time::parse_option, default_value_t = i64::MAX)]
     end: i64,
     /// Maximum number of messages per broker group
@@ -271,10 +274,10 @@ pub(super) struct QueryMsgByUniqueKey {
     /// Locate the brokers by this cluster name, or by the parent topic of a light message queue
     #[arg(short = 'c', long = "cluster")]
     cluster: Option<String>,
-    /// Earliest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS; requires -e [default: 36 hours ago]
+    /// Earliest store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS; requires -e [default: 36 hours ago]
     #[arg(short = 's', long = "startTime", value_parser = super::time::parse_option, requires = "end")]
     start: Option<i64>,
-    /// Latest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Latest store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTime", value_parser = super::time::parse_option, requires = "start")]
     end: Option<i64>,
 }
@@ -325,8 +328,9 @@ async fn print_tracks(session: &Session, out: &mut Output<'_>, found: &Found) ->
     };
     // Apache RocketMQ and older releases have no histories, and then the offsets decide alone.
     let histories =
-        message_history::find(session, &topic, &message.offset_msg_id, &mut Problems::default()).await;
-    let rows = Vec::from_iter(histories.unwrap_or_default().into_iter().flat_map(|history| history.groups));
+        message_history::find(session, Some(&topic), &message.offset_msg_id, &mut Problems::default()).await;
+    let rows =
+        Vec::from_iter(histories.unwrap_or_default().messages.into_iter().flat_map(|history| history.groups));
     for group in groups {
         let by_offsets = track(session, found, &group).await;
         let (kind, reason) = corrected(by_offsets, rows.iter().find(|row| row.group == group));

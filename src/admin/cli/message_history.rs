@@ -1,48 +1,58 @@
 //! `messageHistory`.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use quorate_base::model::Topic;
-use quorate_protocol::remoting::body::{GroupDelivery, MessageEvent, MessageEventKind, MessageHistory};
+use quorate_protocol::remoting::body::{
+    DeliveryState, GroupDelivery, MessageEvent, MessageEventKind, MessageHistory,
+};
 use serde_json::json;
 
 use super::time::timestamp;
 use crate::client::Session;
-use crate::ops::message_history;
+use crate::ops::message_history::{self, Search};
 use crate::program::Output;
 
 /// Options of `messageHistory`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("message").args(["id", "key"]).required(true))]
 pub(super) struct ShowMessageHistory {
-    /// The topic to which the message was sent
+    /// The topic to which the message was sent [default: all topics, without the tier]
     #[arg(short = 't', long = "topic")]
-    topic: String,
+    topic: Option<String>,
     /// Unique message ID or offset message ID
     #[arg(short = 'i', long = "msgId")]
     id: Option<String>,
-    /// Message key; shows its newest 16 messages in each broker group
+    /// Message key; shows its newest 16 messages in each topic and broker group
     #[arg(short = 'k', long = "msgKey")]
     key: Option<String>,
 }
 
 impl ShowMessageHistory {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let (topic, key) = (Topic::new(self.topic.trim()), self.id.or(self.key).unwrap_or_default());
-        let histories = message_history::find(session, &topic, key.trim(), out).await?;
-        if histories.is_empty() && out.all_well() {
-            bail!(
-                "topic {topic} has no message with the ID or key {key}; it was never stored there, or has expired"
+        let (topic, key) =
+            (self.topic.map(|name| Topic::new(name.trim())), self.id.or(self.key).unwrap_or_default());
+        let Search { messages, omitted } =
+            message_history::find(session, topic.as_ref(), key.trim(), out).await?;
+        let unexamined = Vec::from_iter(omitted.iter().copied()).join(", and ");
+        if messages.is_empty() && out.all_well() {
+            ensure!(
+                omitted.is_empty(),
+                "no examined message has the ID or key {key}; the search has omitted {unexamined}"
             );
+            let scope =
+                topic.map_or_else(|| "no topic has a".into(), |topic| format!("topic {topic} has no"));
+            bail!("{scope} message with the ID or key {key}; it was never stored there, or has expired");
         }
-        for (index, history) in histories.iter().enumerate() {
-            out.line(format_args!(
-                "{}Message {} of topic {topic}",
-                if index > 0 { "\n" } else { "" },
-                history.msg_id
-            ))?;
+        if !omitted.is_empty() {
+            out.note(format_args!("the search has omitted {unexamined}"));
+        }
+        for (index, history @ MessageHistory { msg_id, topic, tag, .. }) in messages.iter().enumerate() {
+            let (gap, topic) = (if index > 0 { "\n" } else { "" }, topic.as_ref().map_or("", Topic::as_str));
+            out.line(format_args!("{gap}Message {msg_id} of topic {topic}"))?;
+            tag.iter().try_for_each(|tag| out.line(format_args!("Tag: {tag}")))?;
             print(history, out)?;
         }
-        out.json(&json!({ "topic": topic, "messages": histories }))
+        out.json(&json!({ "topic": topic, "messages": messages, "omitted": omitted }))
     }
 }
 
@@ -63,8 +73,18 @@ fn print(history: &MessageHistory, out: &mut Output<'_>) -> Result<()> {
     } else {
         out.titles(GROUPS, "#Consumer Group|#State|#Failures|#Reason")?;
     }
-    for GroupDelivery { group, state, attempts, reason } in &history.groups {
-        out.row(GROUPS, &[group, state, attempts, &if reason.is_empty() { "-" } else { reason }])?;
+    for GroupDelivery { group, state, attempts, has_local_retries, reason } in &history.groups {
+        let failures = match (has_local_retries, attempts) {
+            (true, 0) => "unknown".into(),
+            (true, _) => format!("{attempts}+"),
+            (false, _) => attempts.to_string(),
+        };
+        let reason = match state {
+            DeliveryState::DeadLetter => "use mqadmin redeliverDeadLetters to deliver it again",
+            _ if reason.is_empty() => "-",
+            _ => reason,
+        };
+        out.row(GROUPS, &[group, state, &failures, &reason])?;
     }
     if history.hidden_groups > 0 {
         out.notice(format_args!(

@@ -60,7 +60,12 @@ fn effect(group: &Group, topic: &Topic, to: &str, moves: &[Move]) -> Effect {
         "moves group {group} in topic {topic} to {to}: it skips {skipped} messages, and repeats {repeated}"
     );
     let document = json!({ "group": group, "topic": topic, "to": to, "skipped": skipped, "repeated": repeated, "queues": moves });
-    Effect { lines: vec![line], document }
+    let filtered =
+        "counts every message of the queues, also those that the group's filter excludes".to_owned();
+    Effect {
+        lines: [line].into_iter().chain((skipped + repeated > 0).then_some(filtered)).collect(),
+        document,
+    }
 }
 
 /// Options of `resetOffsetByTime`.
@@ -68,7 +73,7 @@ fn effect(group: &Group, topic: &Topic, to: &str, moves: &[Move]) -> Effect {
 pub(super) struct ResetOffsetByTime {
     #[command(flatten)]
     subscription: Subscription,
-    /// Continue at this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Continue at this store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 's', long = "timestamp", value_parser = parse_timestamp, allow_negative_numbers = true)]
     #[arg(required_unless_present = "offset")]
     timestamp: Option<(String, i64)>,
@@ -181,7 +186,7 @@ impl CloneGroupOffset {
         let (source, destination) = (Group::new(self.source.trim()), Group::new(self.destination.trim()));
         let topic = Topic::new(self.topic.trim());
         destination.check()?;
-        let route = session.route(&topic).await?;
+        let route = session.whole_route(&topic).await?;
         if !super::stats::groups_of(session, &route, &topic).await?.contains(&source) {
             bail!("group {source} has no offsets in topic {topic}; check the names with mqadmin statsAll");
         }

@@ -40,10 +40,18 @@ impl Where {
         }
     }
 
+    /// Like [`Self::masters`], but fails unless each group has one.
+    pub(super) async fn all_masters(&self, session: &Session, out: &mut Output<'_>) -> Result<Vec<String>> {
+        match &self.cluster {
+            Some(cluster) if self.broker.is_none() => session.all_masters(cluster.trim()).await,
+            _ => self.masters(session, out).await,
+        }
+    }
+
     /// Returns the broker that is named, or all brokers of the cluster.
     pub(super) async fn members(&self, session: &Session, out: &mut Output<'_>) -> Result<Vec<String>> {
         match &self.cluster {
-            Some(cluster) if self.broker.is_none() => session.members(cluster.trim()).await,
+            Some(cluster) if self.broker.is_none() => session.members(Some(cluster), out).await,
             _ => self.masters(session, out).await,
         }
     }

@@ -83,6 +83,15 @@ pub(super) fn parse(subjects: &'static [Subject], mut args: Vec<OsString>) -> Re
     })
 }
 
+/// Returns the commands whose name contains a word, and then those whose description does.
+pub(super) fn guesses(subjects: &'static [Subject], word: &str) -> Vec<&'static str> {
+    let word = word.to_lowercase();
+    let is_in =
+        |text: &str| word.len() > 2 && text.to_lowercase().contains(word.strip_suffix('s').unwrap_or(&word));
+    let described = rows(subjects).filter(|row| !is_in(row.name) && is_in(row.about));
+    rows(subjects).filter(|row| is_in(row.name)).chain(described).map(|row| row.name).take(5).collect()
+}
+
 fn rows(subjects: &'static [Subject]) -> impl Iterator<Item = &'static Row> {
     subjects.iter().flat_map(|subject| subject.rows)
 }

@@ -25,10 +25,10 @@ struct Filter {
     /// Tag filter expression, for example "TagA || TagB"
     #[arg(short = 's', long = "subExpression", default_value = "*")]
     expression: String,
-    /// Start at this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Start at this store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'b', long = "beginTimestamp", value_parser = parse_time)]
     begin: Option<i64>,
-    /// Stop before this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Stop before this store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTimestamp", value_parser = parse_time)]
     end: Option<i64>,
 }
@@ -54,7 +54,7 @@ impl PrintMsg {
         let topic = Topic::new(self.topic.trim());
         let route_of = route_of(&topic, self.route_of.as_ref());
         let Filter { charset, expression, begin, end } = &self.filter;
-        for queue in Queue::readable(&session.route(&route_of).await?, &topic) {
+        for queue in Queue::all_readable(session, &route_of, &topic, out).await? {
             let Some((first, end)) = out.or_problem(queue.bounds(session, *begin, *end).await) else {
                 continue;
             };
@@ -144,10 +144,10 @@ pub(super) struct ConsumeMessage {
     /// Accepted for compatibility and ignored; no offsets are committed
     #[arg(short = 'g', long = "consumerGroup")]
     group: Option<String>,
-    /// Start at this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Start at this store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 's', long = "beginTimestamp", value_parser = parse_time)]
     begin: Option<i64>,
-    /// Stop before this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Stop before this store time: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTimestamp", value_parser = parse_time)]
     end: Option<i64>,
     /// Maximum total number of messages
@@ -162,7 +162,7 @@ impl ConsumeMessage {
         }
         let topic = Topic::new(self.topic.trim());
         let mut left = self.max.max(0);
-        for queue in Queue::readable(&session.route(&topic).await?, &topic) {
+        for queue in Queue::all_readable(session, &topic, &topic, out).await? {
             let is_wanted = self.broker.as_ref().is_none_or(|name| name.trim() == queue.name.broker_name)
                 && self.queue_id.is_none_or(|id| id == queue.name.queue_id);
             if !is_wanted {

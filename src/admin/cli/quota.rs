@@ -104,7 +104,7 @@ async fn change_all(
     out: &mut Output<'_>,
 ) -> Result<Vec<String>> {
     let mut updated = Vec::new();
-    for address in target.masters(session, out).await? {
+    for address in target.all_masters(session, out).await? {
         let Some(warning) = out.or_problem(quota::change(session, &address, change).await) else { continue };
         if let Some(warning) = warning {
             out.notice(format_args!("{address}: {warning}"));

@@ -347,6 +347,7 @@ impl TransferLeader {
 
 /// Options of `rejoin`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "-g also takes several groups, separated by commas.")]
 pub(super) struct Rejoin {
     #[command(flatten)]
     target: Target,
@@ -378,7 +379,22 @@ impl Rejoin {
         Ok(())
     }
 
-    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+    /// Stops at the first group that fails.
+    pub(super) async fn run(mut self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        let names = self
+            .target
+            .group
+            .as_deref()
+            .map(|list| Vec::from_iter(list.split(',').map(|name| Some(name.to_owned()))));
+        let mut results = Vec::new();
+        for name in names.unwrap_or_else(|| vec![None]) {
+            self.target.group = name;
+            results.push(self.rejoin(session, out).await?);
+        }
+        if let [only] = &results[..] { out.json(only) } else { out.json(&results) }
+    }
+
+    async fn rejoin(&self, session: &Session, out: &mut Output<'_>) -> Result<serde_json::Value> {
         let header = RaftPeerRequestHeader { peer_id: self.id };
         let request = request::raft_rejoin(&header);
         if self.accept_loss {
@@ -389,6 +405,6 @@ impl Rejoin {
         let is_standby = status.members.iter().any(|member| member.id == self.id && member.standby);
         let role = if is_standby { "standby" } else { "voter" };
         out.line(format_args!("n{} is a {role} of {} again.", self.id, status.group))?;
-        out.json(&json!({ "group": status.group, "peerId": self.id, "leader": leader }))
+        Ok(json!({ "group": status.group, "peerId": self.id, "leader": leader }))
     }
 }

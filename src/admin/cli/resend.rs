@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::client::{CALL_TIMEOUT, Session};
 use crate::ops::message::Found;
-use crate::ops::running_info::RunningInfo;
+use crate::ops::running_info;
 use crate::ops::send::{Outgoing, choose, queues_of_route};
 use crate::program::Output;
 
@@ -58,7 +58,7 @@ impl Consumer {
         let group = Group::new(self.group.as_deref().unwrap_or_default().trim());
         let client_id = self.client_id.as_deref().unwrap_or_default().trim();
         let Found { message, broker } = found;
-        if !RunningInfo::of(session, broker, &group, client_id, false).await?.is_push() {
+        if !running_info::of(session, broker, &group, client_id, false).await?.is_push() {
             bail!("client {client_id} is not a push consumer, so it cannot consume a message on request");
         }
         let header = ConsumeMessageDirectlyResultRequestHeader {

@@ -8,7 +8,7 @@ use quorate_base::env::CLOSED_PIPE;
 use quorate_protocol::remoting::ClientSecurity;
 
 use super::inapplicable;
-use super::parser::{Stop, parse};
+use super::parser::{Stop, guesses, parse};
 use super::table::{OFFLINE, SUBJECTS};
 use crate::client::Session;
 use crate::program::{FAILED, Output, USAGE, complain, escape};
@@ -48,7 +48,11 @@ pub(super) async fn run(
             let reason = inapplicable::explain(&name).unwrap_or_else(|| {
                 // Scripts match this line, which is Apache RocketMQ's, so the remedy goes to stderr.
                 let _ = writeln!(out, "The sub command {name} not exist.");
-                format!("unknown command {name}; run 'mqadmin help' to list the commands")
+                let hint = match guesses(SUBJECTS, &name) {
+                    names if names.is_empty() => String::new(),
+                    names => format!("did you mean {}? Otherwise ", names.join(", ")),
+                };
+                format!("unknown command {name}; {hint}run 'mqadmin help' to list the commands")
             });
             let _ = writeln!(err, "mqadmin: {reason}");
             return USAGE;

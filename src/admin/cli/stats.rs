@@ -57,7 +57,7 @@ impl StatsAll {
         };
         topics.sort();
         let mut groups = BTreeMap::new();
-        for (name, brokers) in session.cluster_info().await?.broker_addr_table {
+        for (name, brokers) in session.known_groups().await?.broker_addr_table {
             let replicas = session.replicas(&brokers).await;
             for error in &replicas.absent {
                 out.notice(format_args!("the figures omit a replica: {error:#}"));

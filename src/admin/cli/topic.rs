@@ -368,7 +368,7 @@ pub(super) struct DeleteTopic {
 impl DeleteTopic {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let (topic, cluster) = (Topic::new(self.topic.trim()), self.cluster.trim());
-        let masters = session.masters(cluster, out).await?;
+        let masters = session.all_masters(cluster).await?;
         let count = async {
             let messages = topic::count_messages(session, &masters, &topic).await?;
             let line = match messages {
@@ -463,7 +463,7 @@ impl TopicStatus {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let topic = Topic::new(self.topic.trim());
         let route_of = route_of(&topic, self.cluster.as_ref());
-        let route = session.route(&route_of).await?;
+        let route = session.whole_route(&route_of).await?;
         let mut stats = TopicStatsTable::default();
         for brokers in &route.broker_datas {
             match topic::stats(session, brokers, &topic).await {

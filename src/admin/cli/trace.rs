@@ -29,10 +29,10 @@ pub(super) struct QueryMsgTraceById {
     /// Topic that receives the traces
     #[arg(short = 't', long = "traceTopic", default_value = system_topic::TRACE)]
     topic: String,
-    /// Earliest store time of a trace: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Earliest store time of a trace: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'b', long = "beginTimestamp", value_parser = super::time::parse_option, default_value_t = 0)]
     begin: i64,
-    /// Latest store time of a trace: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    /// Latest store time of a trace: now, an age such as 10m, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTimestamp", value_parser = super::time::parse_option, default_value_t = i64::MAX)]
     end: i64,
     /// Maximum number of trace messages per broker group
@@ -130,7 +130,7 @@ fn events<'a>(traces: &'a [Stored], id: &str) -> Vec<Event<'a>> {
 /// Publishes the trace of a send, as a producer with `enableMsgTrace` does.
 pub(super) async fn publish(session: &Session, message: &Outgoing, sent: &Sent) -> Result<()> {
     let topic = Topic::new(system_topic::TRACE);
-    let route = match session.route(&topic).await {
+    let route = match session.whole_route(&topic).await {
         Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => {
             bail!("topic {topic} does not exist; set traceTopicEnable=true on a broker")
         }

@@ -264,6 +264,8 @@ pub(super) async fn change(
     out: &mut Output<'_>,
 ) -> Result<()> {
     let addresses = target.members(session, out).await?;
+    // A group that misses a revocation would still admit the user when it returns.
+    anyhow::ensure!(out.all_well(), "nothing was changed; use -b HOST:PORT to change a single broker group");
     let done = access::apply(session, &addresses, change, out).await;
     for address in &done {
         out.line(format_args!("{what} to {address} success."))?;

@@ -179,7 +179,7 @@ pub(crate) async fn statuses_of(
 
 /// Asks the name servers where the brokers of a group are.
 pub(crate) async fn addresses_of(session: &Session, group: &str) -> Result<Vec<String>> {
-    let mut info = session.cluster_info().await?;
+    let mut info = session.known_groups().await?;
     let Some(data) = info.broker_addr_table.remove(group) else {
         let known: Vec<_> = info.broker_addr_table.keys().map(String::as_str).collect();
         bail!(
@@ -187,6 +187,7 @@ pub(crate) async fn addresses_of(session: &Session, group: &str) -> Result<Vec<S
             list_or_none(&known)
         );
     };
+    super::require_up(&data)?;
     Ok(data.broker_addrs.into_values().collect())
 }
 

@@ -21,7 +21,10 @@ impl Problems {
             self.is_closed_pipe = true;
             return;
         }
-        self.errors.push(format!("{problem:#}"));
+        let text = format!("{problem:#}");
+        if !self.errors.contains(&text) {
+            self.errors.push(text);
+        }
         let code = problem.downcast_ref::<Rejection>().map(|refused| refused.code);
         self.first_rejection_code = self.first_rejection_code.or(code);
     }

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
 use quorate_client::{Error, Request, Response, request};
 use quorate_protocol::remoting::body::BrokerData;
 
 use super::problems::Problems;
-use super::session::{CALL_TIMEOUT, Session, accept, explain};
+use super::session::{CALL_TIMEOUT, Session, accept, explain, require_up};
 
 /// The brokers of one group.
 #[derive(Debug, Default)]
@@ -64,11 +64,29 @@ impl Session {
         Ok(masters)
     }
 
+    /// Like [`Self::masters`], for a deletion, which a group that misses it would undo. Fails unless each group has a master.
+    pub(crate) async fn all_masters(&self, cluster: &str) -> Result<Vec<String>> {
+        let groups = self.groups_of(cluster).await?;
+        groups.iter().map(|group| master(group).map(str::to_owned).context("nothing was changed")).collect()
+    }
+
+    /// Returns the masters and slaves of a cluster, or of all. A group that is down is a problem.
+    pub(crate) async fn members(
+        &self,
+        cluster: Option<&str>,
+        problems: &mut Problems,
+    ) -> Result<Vec<String>> {
+        let mut groups = self.broker_groups(cluster).await?;
+        groups.retain(|group| problems.or_problem(require_up(group)).is_some());
+        Ok(groups.into_iter().flat_map(|group| group.broker_addrs.into_values()).collect())
+    }
+
     /// Contacts every broker of a group. A Raft leader that is registered under two addresses is returned once.
     pub(crate) async fn replicas(&self, group: &BrokerData) -> Replicas {
         let addresses: Vec<_> = group.broker_addrs.values().cloned().collect();
         let responses = self.call_each(&addresses, &request::get_raft_status(), CALL_TIMEOUT).await;
-        let mut replicas = Replicas::default();
+        let mut replicas =
+            Replicas { absent: Vec::from_iter(require_up(group).err()), ..Replicas::default() };
         let (mut members, mut responded) = (BTreeSet::new(), BTreeSet::new());
         for (address, response) in addresses.iter().zip(responses) {
             match response.map(|response| response.value().ok()) {
@@ -98,6 +116,7 @@ impl Session {
         request: &Request<R>,
         within: Duration,
     ) -> Result<Response<R>> {
+        require_up(group)?;
         let replicas = self.servers(group.broker_addrs.values().cloned().collect(), within);
         replicas.first(request).await.map_err(|errors| first_error(group, errors))
     }
@@ -122,9 +141,12 @@ fn first_error(group: &BrokerData, errors: Vec<Error>) -> anyhow::Error {
 
 /// Returns the address of a group's master. A slave is no substitute: it accepts a change and then loses it.
 pub fn master(group: &BrokerData) -> Result<&str> {
-    group.broker_addrs.get(&0).map(String::as_str).ok_or_else(|| {
-        anyhow!("skipped group {}: it has no master; retry when a master is available", group.broker_name)
-    })
+    require_up(group)?;
+    group
+        .broker_addrs
+        .get(&0)
+        .map(String::as_str)
+        .ok_or_else(|| anyhow!("group {} has no master; retry when a master is available", group.broker_name))
 }
 
 /// Returns a group that consists of the broker at `address`.

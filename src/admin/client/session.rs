@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use quorate_base::model::{Group, Topic};
 use quorate_client::{Error, NameServers, Peer, Rejection, Request, Response, Servers, request};
 use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, TopicRouteData};
-use quorate_protocol::remoting::header::QueryTopicConsumeByWhoRequestHeader;
+use quorate_protocol::remoting::header::{QueryTopicConsumeByWhoRequestHeader, WITH_DOWN_GROUPS};
 use quorate_protocol::remoting::signature::Credentials;
 use quorate_protocol::remoting::{CallError, Client, ClientSecurity, ResponseCode};
 
@@ -112,7 +112,36 @@ impl Session {
         self.ask_name_server(request::route(topic)).await
     }
 
-    /// Asks for all clusters and brokers.
+    /// Like [`Self::route`], for an operation that must cover the whole topic. A group that is down may have it, and so is listed
+    /// without brokers and queues.
+    pub(crate) async fn whole_route(&self, topic: &Topic) -> Result<TopicRouteData> {
+        match self.route(topic).await {
+            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => {
+                let route = self.with_down_groups(TopicRouteData::default()).await?;
+                if route.broker_datas.is_empty() { Err(error) } else { Ok(route) }
+            }
+            route => self.with_down_groups(route?).await,
+        }
+    }
+
+    /// Adds the groups that are down in the clusters of a route, or in all clusters if it is empty.
+    pub(crate) async fn with_down_groups(&self, mut route: TopicRouteData) -> Result<TopicRouteData> {
+        let (mut groups, hosts) = (self.broker_groups(None).await?, &route.broker_datas);
+        groups.retain(|group| {
+            group.broker_addrs.is_empty()
+                && hosts.iter().all(|host| host.broker_name != group.broker_name)
+                && (hosts.is_empty() || hosts.iter().any(|host| host.cluster == group.cluster))
+        });
+        route.broker_datas.append(&mut groups);
+        Ok(route)
+    }
+
+    /// Like [`Self::cluster_info`], with the groups that are down. Those have no brokers.
+    pub(crate) async fn known_groups(&self) -> Result<ClusterInfo> {
+        self.ask_name_server(request::get_broker_cluster_info().with_field(WITH_DOWN_GROUPS, "true")).await
+    }
+
+    /// Asks for all clusters and their registered brokers.
     pub(crate) async fn cluster_info(&self) -> Result<ClusterInfo> {
         self.ask_name_server(request::get_broker_cluster_info()).await
     }
@@ -122,35 +151,31 @@ impl Session {
         Ok(self.ask_name_server(request::get_all_topic_list_from_nameserver()).await?.topic_list)
     }
 
-    /// Returns the broker groups of one cluster or of all clusters, sorted by name.
+    /// Returns the broker groups of one cluster or of all clusters, sorted by name. A group that is down has no brokers.
     pub async fn broker_groups(&self, cluster: Option<&str>) -> Result<Vec<BrokerData>> {
         match cluster {
             Some(cluster) => self.groups_of(cluster.trim()).await,
-            None => Ok(self.cluster_info().await?.broker_addr_table.into_values().collect()),
+            None => Ok(self.known_groups().await?.broker_addr_table.into_values().collect()),
         }
     }
 
     /// Returns the registered brokers of the group with this `brokerName`.
     pub(crate) async fn group_named(&self, name: &str) -> Result<BrokerData> {
-        let mut groups = self.cluster_info().await?.broker_addr_table;
-        groups.remove(name).ok_or_else(|| {
+        let mut groups = self.known_groups().await?.broker_addr_table;
+        let group = groups.remove(name).ok_or_else(|| {
             let known: Vec<_> = groups.keys().map(String::as_str).collect();
             anyhow!(
                 "unknown group \"{name}\" (known: {}); check that its brokers are running",
                 list_or_none(&known)
             )
-        })
-    }
-
-    /// Asks for the masters and slaves of a cluster.
-    pub(crate) async fn members(&self, cluster: &str) -> Result<Vec<String>> {
-        let groups = self.groups_of(cluster).await?;
-        Ok(groups.into_iter().flat_map(|group| group.broker_addrs.into_values()).collect())
+        })?;
+        require_up(&group)?;
+        Ok(group)
     }
 
     /// Asks for the broker groups of a cluster, sorted by name.
     pub(crate) async fn groups_of(&self, cluster: &str) -> Result<Vec<BrokerData>> {
-        let mut info = self.cluster_info().await?;
+        let mut info = self.known_groups().await?;
         let Some(names) = info.cluster_addr_table.get(cluster) else {
             let known: Vec<_> = info.cluster_addr_table.keys().map(String::as_str).collect();
             bail!("unknown cluster \"{cluster}\" (known: {})", list_or_none(&known));
@@ -186,6 +211,16 @@ impl Session {
     pub async fn close(self) {
         self.client.close().await;
     }
+}
+
+/// Fails for a group that the name servers only remember.
+pub(crate) fn require_up(group: &BrokerData) -> Result<()> {
+    let name = &group.broker_name;
+    ensure!(
+        !group.broker_addrs.is_empty(),
+        "group {name} is down; start it, or run mqadmin forgetGroup -g {name} if it is retired"
+    );
+    Ok(())
 }
 
 /// Returns the topic whose route leads to the brokers of `topic`: the one that `-c` names, if it does. That of a light queue is its parent, and

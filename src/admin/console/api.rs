@@ -97,9 +97,15 @@ fn address_of(request: &Request) -> IpAddr {
 async fn query(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
     let address = address_of(&request);
     let (headers, input) = (request.headers().clone(), Input::Query(request.uri().clone()));
-    let identity = api.identify(headers).await?;
-    let journal = api.journal.clone();
-    api.run(move || execute((identity, address), journal, route, input)).await.map(Json)
+    let identity = api.identify(headers.clone()).await?;
+    let (journal, caller) = (api.journal.clone(), Arc::clone(&identity));
+    let result = api.run(move || execute((caller, address), journal, route, input)).await;
+    // A page does not repeat a denied query, so it would never learn that it has to sign in.
+    if identity.user.is_some() && result.as_ref().is_err_and(|error| error.status == StatusCode::FORBIDDEN) {
+        identity.doubt().await;
+        api.identify(headers).await?;
+    }
+    result.map(Json)
 }
 
 async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {

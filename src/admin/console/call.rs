@@ -73,10 +73,9 @@ pub(super) async fn groups_of_cluster(session: &Session, cluster: Option<&str>) 
 /// Returns the master of each group, in order. Fails if one has none, so that a change does not make the groups differ.
 pub(super) fn masters(groups: &[BrokerData]) -> Result<Vec<String>> {
     let master = |group: &BrokerData| {
-        group.broker_addrs.get(&0).cloned().ok_or_else(|| {
-            let name = &group.broker_name;
-            Error::unavailable(format!("group {name} has no master, so nothing was changed; retry later"))
-        })
+        let failure =
+            |error| Error::unavailable(format!("nothing was changed: {error}")).of_kind("groupDown");
+        crate::client::master(group).map(str::to_owned).map_err(failure)
     };
     groups.iter().map(master).collect()
 }
@@ -110,6 +109,9 @@ pub(super) async fn query_groups<T>(
     groups: &[BrokerData],
     query: impl AsyncFn(&BrokerData) -> anyhow::Result<T>,
 ) -> Result<Responses<T>> {
+    if groups.is_empty() {
+        return Err(Error::unavailable("no broker is registered with the name server"));
+    }
     let results = join_all(groups.iter().map(async |group| (&group.broker_name, query(group).await))).await;
     let (mut by_group, mut errors) = (BTreeMap::new(), Vec::new());
     for (name, result) in results {

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::{join, join_all};
-use quorate_protocol::remoting::body::{BrokerData, KvTable};
+use quorate_protocol::remoting::body::{BrokerData, KvTable, RaftStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::{Call, NoParameters};
 use super::error::{Error, Result};
-use crate::client::{RaftTarget, Session};
+use crate::client::{RaftTarget, Session, statuses_of};
 use crate::ops::broker::runtime_info;
 use crate::ops::raft::{self, RaftGroup, peer_id, statuses_in};
 
 /// Short, so that a frozen replica does not delay the view of the election that replaces it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const UNLISTED_TIMEOUT: Duration = Duration::from_millis(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const FAULTS_MAX: usize = 50;
 const UNREACHABLE: &str = "UNREACHABLE";
@@ -119,8 +120,19 @@ async fn group_status(session: &Session, group: &BrokerData) -> Result<BrokerGro
         return Err(denial.clone());
     }
     let loads: Loads = loads.into_iter().collect();
-    let statuses: Vec<_> =
-        statuses.into_iter().filter_map(|(address, status)| Some((address, status.ok()?))).collect();
+    let responsive = |(address, status): (String, anyhow::Result<RaftStatus>)| Some((address, status.ok()?));
+    let mut statuses = Vec::from_iter(statuses.into_iter().filter_map(responsive));
+    // A replica briefly leaves the routes when its role changes.
+    let members = statuses.iter().flat_map(|(_, status)| &status.members).filter(|member| !member.standby);
+    let absent = members.filter(|member| statuses.iter().all(|(_, status)| status.id != member.id));
+    let unlisted = BTreeSet::from_iter(
+        absent.filter_map(|member| member.client_address.clone()).filter(|it| !loads.contains_key(it)),
+    );
+    let more = statuses_of(session, &Vec::from_iter(unlisted), UNLISTED_TIMEOUT)
+        .await
+        .into_iter()
+        .filter_map(responsive);
+    statuses.extend(more.filter(|(_, status)| status.group == group.broker_name));
     if statuses.is_empty() {
         return Ok(master_slave_group(group, &loads));
     }
@@ -159,7 +171,8 @@ fn raft_group(group: &BrokerData, raft: &RaftGroup, loads: &Loads) -> BrokerGrou
             name: format!("n{}", member.id),
             address: member.raft_address.clone(),
             role: UNREACHABLE.into(),
-            lag: member.lag,
+            // A leader that has never reached it assumes an empty log.
+            lag: member.lag.filter(|_| member.matched_index > Some(0)),
             reason: Some("down or not registered with the name server".into()),
             warning: member.unfit.as_ref().map(|reason| format!("Unfit to lead: {reason}")),
             ..Replica::default()

@@ -109,7 +109,7 @@ pub(super) struct OfGroup {
 pub(super) async fn of_group(call: &mut Call, OfGroup { group, limit, cursor }: OfGroup) -> Result<Value> {
     let session = call.session();
     let search = Search { limit, cursor, ..Search::all(Topic::dlq_of(&group)) };
-    let mut page = match messages::by_time(&session, &search).await {
+    let mut page = match messages::by_time(call, &search).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => Default::default(),
         page => page?,
     };

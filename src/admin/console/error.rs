@@ -14,13 +14,19 @@ use serde_json::json;
 pub(super) struct Error {
     pub(super) status: StatusCode,
     pub(super) message: String,
+    /// Names a common mistake in a form, which the pages can translate.
+    kind: Option<&'static str>,
 }
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self { status, message: message.into(), kind: None }
+    }
+
+    pub(super) fn of_kind(self, kind: &'static str) -> Self {
+        Self { kind: Some(kind), ..self }
     }
 
     pub(super) fn bad_request(message: impl Into<String>) -> Self {
@@ -51,7 +57,7 @@ impl Error {
         } else {
             StatusCode::BAD_GATEWAY
         };
-        Self { status, message }
+        Self::new(status, message)
     }
 }
 
@@ -63,7 +69,7 @@ impl From<anyhow::Error> for Error {
 
 impl From<NameError> for Error {
     fn from(error: NameError) -> Self {
-        Self::bad_request(error.to_string())
+        Self::bad_request(error.to_string()).of_kind("name")
     }
 }
 
@@ -84,6 +90,8 @@ impl From<QueryRejection> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        (self.status, Json(json!({ "error": self.message }))).into_response()
+        let mut body = json!({ "error": self.message });
+        self.kind.into_iter().for_each(|kind| body["kind"] = kind.into());
+        (self.status, Json(body)).into_response()
     }
 }

@@ -24,16 +24,17 @@ pub(super) fn report(call: &mut Call, problems: &Problems, is_empty: bool) -> Re
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct OfMessage {
-    topic: Topic,
+    topic: Option<Topic>,
     /// A message ID or a key.
     key: String,
 }
 
 pub(super) async fn history(call: &mut Call, OfMessage { topic, key }: OfMessage) -> Result<Value> {
     let mut problems = Problems::default();
-    let messages = message_history::find(&call.session(), &topic, key.trim(), &mut problems).await?;
-    report(call, &problems, messages.is_empty())?;
-    Ok(json!({ "messages": messages }))
+    let search = message_history::find(&call.session(), topic.as_ref(), key.trim(), &mut problems).await?;
+    report(call, &problems, search.messages.is_empty())?;
+    call.warnings.extend(search.omitted.iter().map(|omitted| format!("the search has omitted {omitted}")));
+    Ok(json!({ "messages": search.messages }))
 }
 
 pub(super) async fn lag(call: &mut Call, Named { name }: Named) -> Result<Value> {
@@ -73,5 +74,8 @@ pub(super) struct Pause {
 pub(super) async fn pause(call: &mut Call, Pause { group, topic, paused }: Pause) -> Result<Value> {
     let mut problems = Problems::default();
     let done = explain::pause(&call.session(), (&group, &topic), paused, &mut problems).await?;
-    call.conclude(&done, problems)
+    let mut response = call.conclude(&done, problems)?;
+    response["fetched"] =
+        json!(if paused { explain::fetched(&call.session(), &group, &topic).await } else { Some(0) });
+    Ok(response)
 }

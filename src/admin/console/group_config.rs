@@ -85,7 +85,8 @@ async fn put(call: &mut Call, update: &Update, exists: bool) -> Result<Value> {
         }
     }
     if changes.is_empty() {
-        let taken = Error::conflict(format!("consumer group {name} already exists; configure it instead"));
+        let taken = Error::conflict(format!("consumer group {name} already exists; configure it instead"))
+            .of_kind("exists");
         return Err(if exists { absent(name) } else { taken });
     }
     let (mut done, mut problems) = (Vec::new(), Problems::default());

@@ -44,11 +44,13 @@ async fn load_table(session: &Session) -> Result<GroupTable> {
             continue;
         };
         row.topics.extend(part.topics);
+        row.paused.extend(part.paused);
         row.progress.lag += part.progress.lag;
         row.progress.consume_rate += part.progress.consume_rate;
         row.clients = row.clients.zip(part.clients).map(|(one, other)| one.max(other));
         row.lag_age_ms = row.lag_age_ms.zip(part.lag_age_ms).map(|(one, other)| one.max(other));
     }
+    rows.values_mut().for_each(|row| row.is_partial = !responses.warnings.is_empty());
     Ok(GroupTable { rows: rows.into_values().collect(), warnings: responses.warnings })
 }
 
@@ -60,6 +62,8 @@ fn row_of((name, totals): (Group, GroupTotals)) -> GroupRow {
         progress: Progress { lag: totals.lag, consume_rate: totals.consume_tps },
         clients: Some(totals.consumers.map_or(0, |consumers| consumers.clients)),
         lag_age_ms: totals.lag_age_ms,
+        paused: totals.paused.into_iter().collect(),
+        is_partial: false,
     }
 }
 
@@ -78,6 +82,8 @@ async fn rows_from_queues(session: &Session, brokers: &BrokerData) -> anyhow::Re
             progress: Progress::of(stats),
             clients: summaries.get(name).map(|summary| summary.clients),
             lag_age_ms: summaries.get(name).map(|summary| summary.lag_age_ms),
+            paused: Default::default(),
+            is_partial: false,
         }
     });
     Ok(rows.collect())
@@ -99,6 +105,7 @@ pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Val
         Ok((progress?, consumers))
     })
     .await?;
+    let is_partial = !responses.warnings.is_empty();
     call.warnings.extend(responses.warnings);
     let (mut queues, mut clients, mut subscriptions) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let (mut all, mut oldest_ms) = (Vec::new(), Some(0));
@@ -130,7 +137,7 @@ pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Val
     }
     let progress = Progress::of(&all);
     Ok(json!({
-        "name": name, "lag": progress.lag, "lagAgeMs": oldest_ms, "consumeRate": progress.consume_rate,
+        "name": name, "lag": progress.lag, "lagAgeMs": oldest_ms, "consumeRate": progress.consume_rate, "isPartial": is_partial,
         "queues": Vec::from_iter(queues.into_values()), "clients": Vec::from_iter(clients.into_values()),
         "subscriptions": Vec::from_iter(subscriptions.into_values()),
     }))

@@ -79,6 +79,11 @@ impl Identity {
         Ok(*self.verified.get(VERIFY_INTERVAL, verify).await?)
     }
 
+    /// Makes the next request verify the identity. A denial may mean that its user is gone.
+    pub(super) async fn doubt(&self) {
+        self.verified.clear().await;
+    }
+
     /// Every broker must accept the anonymous user. One suffices for a named user, because each group has its own users.
     async fn verify(&self, timeout: Duration) -> Result<bool> {
         if self.user.is_none() {

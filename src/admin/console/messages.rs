@@ -16,7 +16,7 @@ use quorate_protocol::remoting::body::BrokerData;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::call::{Call, failure};
+use super::call::{Call, failure, query_groups};
 use super::error::{Error, Result};
 use crate::client::{Problems, Session};
 use crate::ops::message::{Query, UNIQUE_MAX, view_if_named};
@@ -158,8 +158,11 @@ pub(super) async fn search(call: &mut Call, search: Search) -> Result<Value> {
     let (found, bytes_max) = match (search.id.as_deref(), search.key.as_deref()) {
         (Some(_), Some(_)) => return Err(Error::bad_request("use either id or key, not both")),
         (Some(id), None) => (by_id(call, &search, id.trim()).await?, BODY_BYTES_MAX),
+        (None, Some(_)) if search.is_filtered() => {
+            (by_key_and_filter(call, &search, limit).await?, LISTED_BODY_BYTES_MAX)
+        }
         (None, Some(_)) => (by_key(call, &search, limit).await?, LISTED_BODY_BYTES_MAX),
-        (None, None) => return Ok(json!(by_time(&call.session(), &search).await?)),
+        (None, None) => return Ok(json!(by_time(call, &search).await?)),
     };
     let messages = found.into_iter().rev().map(|stored| Message::new(stored, &search, bytes_max));
     let items: Vec<_> = messages.filter(|message| message.is_match).take(limit).collect();
@@ -213,6 +216,44 @@ async fn by_key(call: &mut Call, search: &Search, limit: usize) -> Result<Vec<St
     Ok(found.into_iter().map(|found| found.message).collect())
 }
 
+/// Pages back through the messages with a key, until `limit` of them pass the filters in each broker group.
+async fn by_key_and_filter(call: &mut Call, search: &Search, limit: usize) -> Result<Vec<Stored>> {
+    let (session, query) = (call.session(), search.query(LIMIT_MAX));
+    let scan = async |group: &BrokerData| {
+        let (mut matches, mut before, mut scanned, mut bytes) = (Vec::new(), None, 0, 0);
+        while matches.len() < limit {
+            let page = Vec::from_iter(
+                query.page(&session, group, None, before).await?.into_iter().map(|found| found.message),
+            );
+            let Some(oldest) = page.iter().map(|message| message.commit_log_offset).min() else { break };
+            // Apache RocketMQ returns the same page again.
+            if before.is_some_and(|before| oldest >= before)
+                || scanned >= SCANNED_MAX
+                || bytes >= SCANNED_BYTES_MAX
+            {
+                return Ok((matches, Some(scanned)));
+            }
+            (before, scanned) = (Some(oldest), scanned + page.len());
+            bytes += page.iter().map(|message| message.bytes.len()).sum::<usize>();
+            matches.extend(page.into_iter().filter(|message| search.accepts(message)));
+        }
+        Ok((matches, None))
+    };
+    let mut responses = query_groups(&session.whole_route(&search.topic).await?.broker_datas, scan).await?;
+    call.warnings.append(&mut responses.warnings);
+    let mut all = Vec::new();
+    for (name, (matches, scanned)) in responses.by_group {
+        all.extend(matches);
+        call.warnings.extend(scanned.map(|count| {
+            format!(
+                "{name}: only the newest {count} messages with this key were examined; narrow the time range"
+            )
+        }));
+    }
+    all.sort_by_key(|message| (message.store_timestamp, message.commit_log_offset));
+    Ok(all)
+}
+
 /// Finds a message by its offset ID or by its producer's unique ID, which look alike.
 ///
 /// An offset ID contains an address. The console never connects to it, because a user could encode any address. It
@@ -220,7 +261,7 @@ async fn by_key(call: &mut Call, search: &Search, limit: usize) -> Result<Vec<St
 async fn by_id(call: &mut Call, search: &Search, id: &str) -> Result<Vec<Stored>> {
     let (session, topic) = (call.session(), &search.topic);
     if let Some(position) = OffsetMessageId::parse(id) {
-        for group in &session.route(topic).await?.broker_datas {
+        for group in &session.whole_route(topic).await?.broker_datas {
             // A unique ID decodes to an arbitrary offset, so a failure is expected. The query below reports real ones.
             if let Some(found) = view_if_named(&session, Some(topic), group, position).await
                 && (found.message.topic == topic.as_str() || waits_for(&found.message, topic))
@@ -292,11 +333,11 @@ pub(super) struct Page {
 }
 
 /// Merges the queues from their newest messages backwards, so that a page reads little more than it returns.
-pub(super) async fn by_time(session: &Session, search: &Search) -> Result<Page> {
-    let limit = search.limit()?;
+pub(super) async fn by_time(call: &mut Call, search: &Search) -> Result<Page> {
+    let (session, limit, mut problems) = (&call.session(), search.limit()?, Problems::default());
     let cursor = search.cursor.as_deref().map(parse_cursor).transpose()?;
-    let route = session.route(&search.topic).await?;
-    let queues = Queue::readable(&route, &search.topic);
+    let queues = Queue::all_readable(session, &search.topic, &search.topic, &mut problems).await?;
+    super::explain::report(call, &problems, queues.is_empty())?;
     if queues.is_empty() {
         let message = format!("topic {} has no readable queue; check its permission", search.topic);
         return Err(Error::new(StatusCode::CONFLICT, message));

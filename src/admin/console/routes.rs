@@ -58,6 +58,7 @@ pub(super) const QUERIES: &[Route] = routes! {
     "/api/pending" => maintenance::pending_messages,
     "/api/topics" => topics::list,
     "/api/topic" => topics::detail,
+    "/api/topic/choices" => topic_config::choices,
     "/api/topic/config" => topic_config::get,
     "/api/topic/lite" => lite::of_parent,
     "/api/groups" => groups::list,

@@ -23,7 +23,7 @@ pub(super) struct TopicRow {
     pub(super) perm: Perm,
     /// The attribute `message.type` in the first broker group.
     pub(super) message_type: Option<String>,
-    /// Absent, like the rate, if a broker does not support GET_TOPIC_SUMMARIES.
+    /// Absent, like the rate, unless every broker group reports it.
     pub(super) messages: Option<u64>,
     pub(super) send_rate: Option<f64>,
 }
@@ -88,6 +88,9 @@ pub(super) struct GroupRow {
     /// The highest count in one broker group. Absent, like the age, if a broker does not report it.
     pub(super) clients: Option<usize>,
     pub(super) lag_age_ms: Option<i64>,
+    pub(super) paused: BTreeSet<Topic>,
+    /// The figures omit a broker group.
+    pub(super) is_partial: bool,
 }
 
 impl Row for GroupRow {

@@ -1,27 +1,42 @@
 //! Creates, configures and deletes topics.
 
-use quorate_base::model::{Perm, Topic, TopicConfig};
+use futures_util::future::join_all;
+use quorate_base::model::{MESSAGE_TYPES, Perm, TOPIC_QUEUES_MAX, Topic, TopicConfig};
+use quorate_client::request;
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::{BrokerData, GroupState};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, groups_of_cluster, masters, query_groups};
+use super::call::{Call, NoParameters, groups_of_cluster, masters, query_groups};
 use super::error::{Error, Result};
 use super::topics::Named;
 use crate::client::{Problems, is_refused, master};
 use crate::ops::broker::group_state_with_order;
 use crate::ops::order::is_ordered;
-use crate::ops::topic::{self, MESSAGE_TYPE};
+use crate::ops::topic::{self, MESSAGE_TYPE, message_type};
 
-const QUEUES_MAX: u32 = 1024;
-const MESSAGE_TYPES: [&str; 7] =
-    ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"];
+/// Returns what the forms for a topic offer. A type that a broker's settings reject is omitted, if the user may read those.
+pub(super) async fn choices(call: &mut Call, _: NoParameters) -> Result<Value> {
+    let (session, request) = (call.session(), request::get_broker_config());
+    let groups = session.broker_groups(None).await?;
+    let all = join_all(groups.iter().map(|group| session.read_group(group, &request))).await;
+    let is_on = |key| all.iter().flatten().all(|settings| settings.get(key) != Some("false"));
+    let is_offered = |name: &&&str| match **name {
+        "UNSPECIFIED" => false,
+        "LITE" => is_on("enableLmq") && is_on("enableMultiDispatch"),
+        "MIXED" => is_on("enableMixedMessageType"),
+        _ => true,
+    };
+    Ok(
+        json!({ "messageTypes": Vec::from_iter(MESSAGE_TYPES.iter().filter(is_offered)), "queuesMax": TOPIC_QUEUES_MAX }),
+    )
+}
 
 /// Returns the configuration of a topic in each of its broker groups.
 pub(super) async fn get(call: &mut Call, Named { name }: Named) -> Result<Value> {
     let session = call.session();
-    let brokers = session.route(&name).await?.broker_datas;
+    let brokers = session.whole_route(&name).await?.broker_datas;
     let mut responses =
         query_groups(&brokers, async |group: &BrokerData| topic::config(&session, group, &name).await)
             .await?;
@@ -64,7 +79,9 @@ pub(super) async fn create(call: &mut Call, new: NewTopic) -> Result<Value> {
     };
     groups.retain(|group| existing.iter().all(|queues| queues.broker_name != group.broker_name));
     if groups.is_empty() {
-        return Err(Error::conflict(format!("topic {name} already exists; configure it instead")));
+        return Err(
+            Error::conflict(format!("topic {name} already exists; configure it instead")).of_kind("exists")
+        );
     }
     let mut problems = Problems::default();
     let addresses: Vec<_> =
@@ -115,18 +132,25 @@ impl Update {
         if writes > reads && self.read_queues.or(self.write_queues).is_some() {
             return Err(Error::bad_request(format!(
                 "{writes} write queues exceed {reads} read queues, so consumers would miss messages"
-            )));
+            ))
+            .of_kind("readQueues"));
         }
         if writes != current.write_queue_nums && current.order {
             return Err(Error::conflict(format!(
                 "the name servers store the queue order of topic {name}; use mqadmin updateTopic -o true"
             )));
         }
-        if writes != current.write_queue_nums && is_ordered(current, state) && !self.reorder {
+        let is_parent = message_type(current) == "LITE";
+        if is_parent && self.message_type.as_deref().is_some_and(|wanted| wanted != "LITE") {
+            return Err(Error::conflict(format!(
+                "topic {name} has lite topics, whose consumers would receive nothing with another type"
+            )));
+        }
+        if writes != current.write_queue_nums && (is_parent || is_ordered(current, state)) && !self.reorder {
             return Err(Error::conflict(format!(
                 "a new number of write queues can reorder the messages of ordered topic {name}; pause its producers \
                  until the lag is 0, and then allow the reordering"
-            )));
+            )).of_kind("reorder"));
         }
         Ok(config)
     }
@@ -178,8 +202,8 @@ pub(super) async fn delete(call: &mut Call, Deletion { name, cluster }: Deletion
 
 fn check_queues(field: &str, queues: u32) -> Result<u32> {
     match queues {
-        1..=QUEUES_MAX => Ok(queues),
-        _ => Err(Error::bad_request(format!("{field} is {queues}; use 1 to {QUEUES_MAX}"))),
+        1..=TOPIC_QUEUES_MAX => Ok(queues),
+        _ => Err(Error::bad_request(format!("{field} is {queues}; use 1 to {TOPIC_QUEUES_MAX}"))),
     }
 }
 

@@ -48,6 +48,7 @@ async fn load_table(session: &Session) -> Result<TopicTable> {
         Ok((configs?, summaries))
     })
     .await?;
+    let is_complete = responses.warnings.is_empty();
     let mut warnings = responses.warnings;
     let of_brokers = topics_of_brokers(&groups);
     let mut rows: BTreeMap<Topic, TopicRow> = BTreeMap::new();
@@ -70,8 +71,8 @@ async fn load_table(session: &Session) -> Result<TopicTable> {
                 queues: 0,
                 perm: Perm(0),
                 message_type: config.attributes.get(MESSAGE_TYPE).cloned(),
-                messages: Some(0),
-                send_rate: Some(0.0),
+                messages: is_complete.then_some(0),
+                send_rate: is_complete.then_some(0.0),
             });
             row.broker_names.push(broker_name.clone());
             row.queues = row.queues.saturating_add(config.write_queue_nums.max(config.read_queue_nums));
@@ -100,7 +101,7 @@ pub(super) struct Named {
 
 pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Value> {
     let session = call.session();
-    let brokers = session.route(&name).await?.broker_datas;
+    let brokers = session.whole_route(&name).await?.broker_datas;
     let responses = query_groups(&brokers, async |group: &BrokerData| {
         let stats = topic::stats(&session, group, &name).await?;
         Ok((stats, topic::consumer_groups(&session, group, &name).await?))
@@ -129,7 +130,9 @@ pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Val
         .await;
     // A group that has just failed would delay the page by another timeout.
     let size = if is_complete { size(&session, &brokers, &name).await } else { None };
-    Ok(json!({ "name": name, "sendRate": send_rate, "size": size, "queues": queues, "groups": groups }))
+    Ok(
+        json!({ "name": name, "sendRate": send_rate, "size": size, "queues": queues, "groups": groups, "isPartial": !is_complete }),
+    )
 }
 
 /// Returns the size of a topic if every broker group reports it. Older brokers cannot, and the user may lack the permission.

@@ -180,7 +180,8 @@ fn not_own(call: &Call, name: &str) -> Result<()> {
     if call.identity.user.as_deref() == Some(name.trim()) {
         return Err(Error::conflict(
             "a user cannot delete, disable or demote itself; sign in as another user",
-        ));
+        )
+        .of_kind("ownUser"));
     }
     Ok(())
 }

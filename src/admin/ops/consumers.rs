@@ -7,14 +7,15 @@ use futures_util::{StreamExt, stream};
 use quorate_base::model::{Group, MessageQueue, Topic};
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::body::{
-    BrokerData, ConsumeStats, ConsumerConnection, GroupProgress, GroupTotals, LAG_AGES, TopicRouteData,
+    BrokerData, ConsumeStats, ConsumerConnection, GroupProgress, GroupTotals, LAG_AGES, RunningInfo,
+    TopicRouteData,
 };
 use quorate_protocol::remoting::header::{
     GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader,
 };
 
 use super::group::bound_topic;
-use super::running_info::RunningInfo;
+use super::running_info;
 use crate::client::{CALL_TIMEOUT, Session, accept, only};
 
 const CONCURRENT_CLIENTS_MAX: usize = 32;
@@ -53,7 +54,11 @@ pub(crate) async fn consume_stats(
     topic: Option<&Topic>,
     route_of: Option<&str>,
 ) -> Result<(ConsumeStats, Vec<anyhow::Error>)> {
-    let route = group_route(session, group, topic, route_of).await?;
+    let route = match group_route(session, group, topic, route_of).await {
+        Ok(route) => session.with_down_groups(route).await?,
+        // Only a group that is down may have it.
+        Err(error) => session.whole_route(&Topic::retry_of(group)).await.map_err(|_| error)?,
+    };
     let (mut all, mut failures) = (ConsumeStats::default(), Vec::new());
     for brokers in &route.broker_datas {
         match consume_stats_in(session, brokers, group, topic).await {
@@ -177,7 +182,7 @@ pub(crate) async fn running_infos(
     clients: BTreeMap<String, String>,
 ) -> Vec<(String, Result<RunningInfo>)> {
     let query = |(id, address): (String, String)| async move {
-        let info = RunningInfo::of(session, &address, group, &id, false).await;
+        let info = running_info::of(session, &address, group, &id, false).await;
         (id, info)
     };
     stream::iter(clients).map(query).buffered(CONCURRENT_CLIENTS_MAX).collect().await

@@ -392,10 +392,13 @@ async fn select(
 ) -> Result<(Vec<Source>, Vec<anyhow::Error>)> {
     let topic = Topic::dlq_of(group);
     let (mut sources, mut failures) = (Vec::new(), Vec::new());
-    let route = match session.route(&topic).await {
+    let mut route = match session.whole_route(&topic).await {
         Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Default::default(),
         route => route?,
     };
+    route
+        .broker_datas
+        .retain(|group| crate::client::require_up(group).map_err(|down| failures.push(down)).is_ok());
     match selection {
         Selection::Time { begin, end } => {
             // Apache RocketMQ 4 creates dead-letter topics without read permission.

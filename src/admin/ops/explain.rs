@@ -1,16 +1,19 @@
 //! Why consumer groups lag, and the actions on a blocked queue or a running group.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::future::join_all;
+use indicatif::{ProgressBar, ProgressFinish};
 use quorate_base::model::{Group, Topic};
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::{BrokerData, LagReport};
+use quorate_protocol::remoting::body::{BrokerData, LagCause, LagReport, QueueLag, Refusal};
 use quorate_protocol::remoting::header::{
     ExplainLagRequestHeader, PauseConsumptionRequestHeader, SkipMessageRequestHeader,
 };
+use tokio::time::Instant;
 
 use super::consumers::require_offsets;
 use crate::client::{CALL_TIMEOUT, Problems, Session, accept, is_refused, master};
@@ -47,15 +50,81 @@ pub(crate) async fn lag(
         if group.is_some() { request::explain_lag(&header) } else { request::explain_all_lag(&header) };
     let mut all = LagReport::default();
     for result in join_all(brokers.iter().map(|brokers| ask(session, brokers, &request))).await {
-        let LagReport { queues, filters } = problems.or_problem(result).unwrap_or_default();
+        let LagReport { queues, filters, refusals, broadcasts } =
+            problems.or_problem(result).unwrap_or_default();
+        all.refusals.extend(refusals);
+        all.broadcasts |= broadcasts;
         all.queues.extend(queues);
         all.filters.extend(filters);
     }
     all.queues.sort_by_key(|queue| queue.cause);
+    all.refusals = Refusal::merged(all.refusals);
     all.filters.sort();
     all.filters
         .dedup_by(|later, first| (&later.topic, &later.expression) == (&first.topic, &first.expression));
     all
+}
+
+/// Like [`lag`], but asks again until the brokers have watched the consumers for long enough. That takes about `after` if a
+/// consumer is stuck.
+pub(crate) async fn watch_lag(
+    session: &Session,
+    brokers: &[BrokerData],
+    group: Option<&Group>,
+    after: Duration,
+    problems: &mut Problems,
+) -> LagReport {
+    let pause = (after / 15).clamp(Duration::from_millis(200), Duration::from_secs(2));
+    let mut report = lag(session, brokers, group, after, problems).await;
+    let (started, patience) = (Instant::now(), after.saturating_add(after / 2).saturating_add(3 * pause));
+    let waiting = ProgressBar::new_spinner()
+        .with_message("watching the consumers")
+        .with_finish(ProgressFinish::AndClear);
+    let place = |queue: &QueueLag| {
+        (queue.group.clone(), queue.topic.clone(), queue.broker_name.clone(), queue.queue_id)
+    };
+    while report.queues.iter().any(|queue| queue.is_watching) && started.elapsed() < patience {
+        waiting.tick();
+        tokio::time::sleep(pause).await;
+        let mut failures = Problems::default();
+        let mut next = lag(session, brokers, group, after, &mut failures).await;
+        if failures.errors().len() > problems.errors().len() {
+            continue;
+        }
+        // A slow consumer always has a queue that it has just begun.
+        let slow = report.queues.drain(..).filter(|queue| queue.cause == LagCause::Slow);
+        let mut slow = BTreeMap::from_iter(slow.map(|queue| (place(&queue), queue)));
+        for queue in next.queues.iter_mut().filter(|queue| queue.is_watching) {
+            slow.remove(&place(queue)).into_iter().for_each(|earlier| *queue = earlier);
+        }
+        next.queues.sort_by_key(|queue| queue.cause);
+        report = next;
+    }
+    report
+}
+
+/// Returns how many messages of a topic, with its retries, a group's consumers hold, unless one of them does not report it.
+pub(crate) async fn fetched(session: &Session, group: &Group, topic: &Topic) -> Option<u64> {
+    let (hosts, mut problems) = (session.whole_route(topic).await.ok()?.broker_datas, Problems::default());
+    let report = lag(session, &hosts, Some(group), AFTER, &mut problems).await;
+    let own = report.queues.iter().filter(|queue| is_of(queue, topic));
+    own.map(|queue| queue.fetched).sum::<Option<u64>>().filter(|_| problems.all_well() && !report.broadcasts)
+}
+
+pub(crate) fn describe(
+    Refusal { request, user, topic, address, reason, age_ms, count, .. }: &Refusal,
+) -> String {
+    let user = user.as_ref().map(|user| format!(" of user {user}")).unwrap_or_default();
+    let topic = topic.as_ref().map(|topic| format!(" on {topic}")).unwrap_or_default();
+    format!(
+        "{request}{user}{topic} was rejected {count} times, last {} s ago from {address}: {reason}",
+        age_ms / 1000
+    )
+}
+
+/// Returns whether a queue belongs to a topic, which includes its lite topics and the retries of POP.
+pub(crate) fn is_of(queue: &QueueLag, topic: &Topic) -> bool {
+    [Some(&queue.topic), queue.subscribed_topic.as_ref(), queue.paused_topic.as_ref()].contains(&Some(topic))
 }
 
 /// Moves a consumer group past the first message that it has not consumed in a queue.
@@ -78,7 +147,7 @@ pub(crate) async fn pause(
     paused: bool,
     problems: &mut Problems,
 ) -> Result<Vec<String>> {
-    let hosts = session.route(topic).await.with_context(|| format!("find topic {topic}"))?.broker_datas;
+    let hosts = session.whole_route(topic).await.with_context(|| format!("find topic {topic}"))?.broker_datas;
     // A broker would create a misspelled group.
     if paused && session.route(&Topic::retry_of(group)).await.is_err() {
         require_offsets(session, &hosts, group).await?;

@@ -13,7 +13,8 @@ use super::explain;
 use crate::client::{Problems, Session};
 
 pub(crate) async fn hosts(session: &Session, parent: &Topic) -> Result<Vec<BrokerData>> {
-    let mut hosts = session.route(parent).await.with_context(|| format!("find topic {parent}"))?.broker_datas;
+    let mut hosts =
+        session.whole_route(parent).await.with_context(|| format!("find topic {parent}"))?.broker_datas;
     hosts.sort_by(|one, other| one.broker_name.cmp(&other.broker_name));
     Ok(hosts)
 }

@@ -1,6 +1,6 @@
 //! Finds messages by position, key or unique ID.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use quorate_base::message::{OffsetMessageId, key};
 use quorate_base::model::Topic;
@@ -8,7 +8,7 @@ use quorate_client::{Request, request};
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::BrokerData;
 use quorate_protocol::remoting::header::{
-    QueryMessageRequestHeader, VIEWED_ID, ViewMessageRequestHeader, WAS_MIGRATED,
+    BEFORE_POSITION, QueryMessageRequestHeader, UNINDEXED, VIEWED_ID, ViewMessageRequestHeader, WAS_MIGRATED,
 };
 
 use super::record::Stored;
@@ -92,27 +92,55 @@ impl Query<'_> {
         last_key: Option<&str>,
         problems: &mut Problems,
     ) -> Result<Vec<Found>> {
-        let request = self.request(last_key).with_field("_UNIQUE_KEY_QUERY", &self.unique.to_string());
         let mut found = Vec::new();
-        for group in &session.route(self.route_of).await?.broker_datas {
-            let answer = session.ask_group(group, &request).await;
-            match answer.and_then(|(broker, records)| Ok((broker, Stored::decode_all(&records)?))) {
-                Ok((broker, messages)) => {
-                    found.extend(
-                        messages.into_iter().map(|message| Found { message, broker: broker.clone() }),
-                    );
-                }
-                Err(error) if is_refused(&error, ResponseCode::QueryNotFound) => {}
-                Err(error) => problems.problem(&error),
-            }
+        for group in &session.whole_route(self.route_of).await?.broker_datas {
+            found.extend(
+                problems.or_problem(self.page(session, group, last_key, None).await).into_iter().flatten(),
+            );
         }
-        found.retain(|Found { message, .. }| match self.unique {
+        if let Some(key) =
+            in_upper_case(self.key).filter(|_| self.unique && found.is_empty() && problems.all_well())
+        {
+            return Box::pin(Query { key: &key, ..*self }.run(session, last_key, problems)).await;
+        }
+        found.sort_by_key(|found| found.message.store_timestamp);
+        Ok(found)
+    }
+
+    /// Returns the newest matches in one broker group, oldest first. Quorate returns only those `before` a CommitLog offset.
+    pub(crate) async fn page(
+        &self,
+        session: &Session,
+        group: &BrokerData,
+        last_key: Option<&str>,
+        before: Option<u64>,
+    ) -> Result<Vec<Found>> {
+        let request = self.request(last_key).with_field("_UNIQUE_KEY_QUERY", &self.unique.to_string());
+        let request = before
+            .into_iter()
+            .fold(request, |request, at| request.with_field(BEFORE_POSITION, &at.to_string()));
+        let response = session.call_group(group, &request, CALL_TIMEOUT).await?;
+        ensure!(
+            !response.frame.ext_fields.is_true(UNINDEXED),
+            "{} has messageIndexEnable=false, and was not searched",
+            response.address
+        );
+        let mut messages = match accept(&response) {
+            Err(error) if is_refused(&error, ResponseCode::QueryNotFound) => Vec::new(),
+            records => Stored::decode_all(&records?)?,
+        };
+        messages.retain(|message| match self.unique {
             true => message.msg_id == self.key,
             false => {
                 message.property(key::KEYS).is_some_and(|keys| keys.split(' ').any(|key| key == self.key))
             }
         });
-        found.sort_by_key(|found| found.message.store_timestamp);
-        Ok(found)
+        Ok(messages.into_iter().map(|message| Found { message, broker: response.address.clone() }).collect())
     }
+}
+
+/// Returns the form in which clients generate a message ID, if that differs from the text.
+pub(super) fn in_upper_case(id: &str) -> Option<String> {
+    Some(id.to_ascii_uppercase())
+        .filter(|upper| upper != id && id.len() >= 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

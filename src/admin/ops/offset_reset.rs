@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::broker::settings;
 use super::consumers::{connections, connections_in, consume_stats_in};
 use super::queue::Queue;
-use crate::client::{Session, is_refused, master, only};
+use crate::client::{Session, is_refused, master, only, require_up};
 
 /// Where a group continues after a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) async fn preview_clone(
     destination: &Group,
 ) -> Result<Vec<Move>> {
     let mut moves = Vec::new();
-    for brokers in &session.route(topic).await?.broker_datas {
+    for brokers in &session.whole_route(topic).await?.broker_datas {
         let before = offsets(session, brokers, destination, topic).await?;
         for (id, to) in offsets(session, brokers, source, topic).await? {
             let queue = Queue::new(brokers, topic, id);
@@ -89,8 +89,9 @@ pub(crate) async fn preview_clone(
 
 /// Returns the queues that a reset of the whole topic covers.
 async fn queues(session: &Session, topic: &Topic, route_of: &Topic) -> Result<Vec<Queue>> {
-    let (route, mut queues) = (session.route(route_of).await?, Vec::new());
+    let (route, mut queues) = (session.whole_route(route_of).await?, Vec::new());
     for brokers in &route.broker_datas {
+        require_up(brokers)?;
         let count = queue_count(session, topic, (route_of, &route), brokers).await?;
         queues.extend((0..count.cast_signed()).map(|id| Queue::new(brokers, topic, id)));
     }
@@ -179,7 +180,7 @@ impl Reset {
     /// Resets all queues of the topic, whether the group is online or not. `route_of` is the topic itself, or the
     /// parent topic or cluster of a light message queue.
     pub(crate) async fn apply(&self, session: &Session, route_of: &Topic) -> Result<ResetOffsets> {
-        let route = session.route(route_of).await?;
+        let route = session.whole_route(route_of).await?;
         let mut result = ResetOffsets::default();
         for brokers in &route.broker_datas {
             let queues = queue_count(session, &self.topic, (route_of, &route), brokers);

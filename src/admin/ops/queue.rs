@@ -11,6 +11,7 @@ use quorate_protocol::remoting::header::{
 };
 
 use super::record::Stored;
+use crate::client::{Problems, require_up};
 use crate::client::{Session, list_or_none};
 
 /// The consumer group of Apache RocketMQ's tools.
@@ -51,6 +52,22 @@ impl Pulled {
 }
 
 impl Queue {
+    /// Like [`Self::readable`], in the route of `route_of`. A group that is down is a problem.
+    pub(crate) async fn all_readable(
+        session: &Session,
+        route_of: &Topic,
+        topic: &Topic,
+        problems: &mut Problems,
+    ) -> Result<Vec<Self>> {
+        let route = session.whole_route(route_of).await?;
+        route
+            .broker_datas
+            .iter()
+            .filter_map(|group| require_up(group).err())
+            .for_each(|down| problems.problem(&down));
+        Ok(Self::readable(&route, topic))
+    }
+
     /// Returns the readable queues of `topic` on the brokers of a route.
     pub(crate) fn readable(route: &TopicRouteData, topic: &Topic) -> Vec<Self> {
         let mut queues = Vec::new();

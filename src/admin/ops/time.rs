@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use jiff::civil::DateTime;
-use jiff::{Timestamp, ZonedDateTime};
+use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime};
 use quorate_base::env::{Clock, Zone};
 
-const FORMATS: &str = "expected Unix milliseconds, now, RFC 3339 such as 2026-01-31T23:59:59+08:00, or a local time as \
+const FORMATS: &str = "expected Unix milliseconds, now, an age such as 10m or 2d, RFC 3339 such as 2026-01-31T23:59:59+08:00, or a local time as \
                        yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS";
 /// From 2000 to 2286. Seconds, microseconds and dates without separators are outside this range.
 const PLAUSIBLE_MS: Range<i64> = 946_684_800_000..10_000_000_000_000;
@@ -41,6 +41,16 @@ pub(crate) fn local(ms: i64, format: impl FnOnce(ZonedDateTime) -> String) -> St
 fn parse_in(text: &str, zone: &Zone) -> Result<i64, String> {
     if text.eq_ignore_ascii_case("now") {
         return Ok(Clock::system().now_ms());
+    }
+    if text.starts_with(|c: char| c.is_ascii_digit())
+        && let Ok(age) =
+            text.parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        && text.ends_with(char::is_alphabetic)
+    {
+        return Ok(Clock::system()
+            .now_ms()
+            .saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX))
+            .max(0));
     }
     let local_ms = parse_local(text).map(|time| zone.ms_of(time));
     if let Some(ms) = local_ms.or_else(|| text.parse().ok().map(Timestamp::as_millisecond)) {
@@ -85,6 +95,16 @@ mod tests {
         assert_eq!(parse_in("2026-1-2#3:4:5:6", &zone), parse_in("2026-01-02#03:04:05:006", &zone));
         assert_eq!(parse_in("1801011111111", &zone), Ok(1_801_011_111_111));
         assert_eq!(parse_in("2026111111111", &zone), Ok(2_026_111_111_111));
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        for (text, age_ms) in [("90s", 90_000), ("10m", 600_000), ("1h30m", 5_400_000), ("2d", 172_800_000)] {
+            let (before, parsed, after) =
+                (Clock::system().now_ms(), parse(text).unwrap(), Clock::system().now_ms());
+            assert!((before..=after).contains(&(parsed + age_ms)), "{text}");
+        }
+        assert!(["1mo", "10:30:00", "-10m"].iter().all(|text| parse(text).is_err()));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use quorate_base::model::{Group, Topic, TopicConfig, system_topic};
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::ResponseCode;
@@ -16,6 +16,49 @@ use crate::client::{CALL_TIMEOUT, Problems, Session, accept, is_refused, only};
 
 /// The attribute that says which kind of messages a topic accepts.
 pub(crate) const MESSAGE_TYPE: &str = "message.type";
+
+/// Returns the type of a topic. Brokers treat an unspecified one as normal.
+pub(crate) fn message_type(config: &TopicConfig) -> &str {
+    config
+        .attributes
+        .get(MESSAGE_TYPE)
+        .map(String::as_str)
+        .filter(|name| *name != "UNSPECIFIED")
+        .unwrap_or("NORMAL")
+}
+
+/// Returns the request for a topic that some of `masters` lack, with the type that it has in its other groups.
+async fn with_known_type(session: &Session, masters: &[String], wanted: &TopicConfig) -> Result<TopicConfig> {
+    let (topic, key, mut wanted) = (&wanted.topic_name, format!("+{MESSAGE_TYPE}"), wanted.clone());
+    // A new topic has no route, and -b needs no name server.
+    let hosts = session.route(topic).await.unwrap_or_default().broker_datas;
+    let is_listed =
+        |address: &String| hosts.iter().any(|host| host.broker_addrs.values().any(|known| known == address));
+    let (Some(first), Some(unlisted)) = (hosts.first(), masters.iter().find(|address| !is_listed(address)))
+    else {
+        return Ok(wanted);
+    };
+    let is_new = config(session, &only(unlisted), topic)
+        .await
+        .is_err_and(|error| is_refused(&error, ResponseCode::TopicNotExist));
+    let untouched =
+        hosts.iter().find(|host| host.broker_addrs.values().all(|address| !masters.contains(address)));
+    let source = untouched.unwrap_or(first);
+    let (true, Ok(known)) = (is_new, config(session, source, topic).await) else { return Ok(wanted) };
+    match (
+        wanted.attributes.get(&key).map(|name| name.replace("UNSPECIFIED", "NORMAL")),
+        message_type(&known),
+    ) {
+        (None, "NORMAL") => {}
+        (None, known) => drop(wanted.attributes.insert(key, known.to_owned())),
+        (Some(named), known) => ensure!(
+            untouched.is_none() || named == known,
+            "topic {topic} has the type {known} in {}, so it cannot be {named} in another group; nothing was changed",
+            source.broker_name
+        ),
+    }
+    Ok(wanted)
+}
 
 /// Returns the configuration of every topic of a broker group, with its attributes.
 pub(crate) async fn configs(session: &Session, brokers: &BrokerData) -> Result<BTreeMap<Topic, TopicConfig>> {
@@ -92,6 +135,7 @@ pub(crate) async fn update(
     config: &TopicConfig,
     problems: &mut Problems,
 ) -> Result<Vec<String>> {
+    let config = &with_known_type(session, masters, config).await?;
     let (request, mut updated, mut draining) = (put_request(config)?, Vec::new(), Vec::new());
     for address in masters {
         let response = session.call(address, request.clone(), CALL_TIMEOUT).await;

@@ -36,7 +36,7 @@ pub use number::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term};
 pub use number_map::{NameMap, NumberHasher, NumberMap};
 pub use recovery::{Label, LogExtent, Site, Takeover};
 pub use tier_level::TierLevel;
-pub use topic::{MessageQueue, Perm, TopicConfig, system_topic};
+pub use topic::{MESSAGE_TYPES, MessageQueue, Perm, TOPIC_QUEUES_MAX, TopicConfig, system_topic};
 
 /// After so long all clients have sent a heartbeat to a broker that was started: they do so every 30 s. Source: RocketMQ
 /// `ClientConfig.heartbeatBrokerInterval`.

@@ -44,6 +44,12 @@ impl Perm {
     }
 }
 
+/// The values of a topic's attribute `message.type`. Source: RocketMQ `TopicMessageType`.
+pub const MESSAGE_TYPES: &[&str] =
+    &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"];
+/// The maximum number of queues per topic. Apache RocketMQ has no limit, but clients cannot use a larger route.
+pub const TOPIC_QUEUES_MAX: u32 = 65_535;
+
 /// Settings of a topic, as in topics.json. Source: RocketMQ `TopicConfig`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -18,6 +18,7 @@ use quorate_protocol::remoting::{
     Body, CallError, Command, Connection, ExtFields, Language, RequestCode, ResponseCode,
 };
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 /// Timeout for a client's response. Source: RocketMQ `Broker2Client.callClient`.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,15 +128,22 @@ impl Channel {
         struct RunningInfo {
             subscription_set: Vec<SubscriptionData>,
         }
+        self.state::<RunningInfo>(group, client_id).await.map(|info| info.subscription_set)
+    }
+
+    /// Returns the part of a consumer's running information that `T` has.
+    pub(crate) async fn state<T: DeserializeOwned>(
+        &self,
+        group: &Group,
+        client_id: &str,
+    ) -> Result<T, String> {
         let (consumer_group, client_id) = (group.clone(), client_id.to_owned());
         let header = GetConsumerRunningInfoRequestHeader { consumer_group, client_id, jstack_enable: false };
         let request = Command::request(RequestCode::GetConsumerRunningInfo).with_header(&header);
         let response = self.call(request, SUBSCRIPTIONS_TIMEOUT).await?;
         // A client's response gets the limits of its requests.
-        let info = Command::request(RequestCode::GetConsumerRunningInfo)
-            .with_body(response.body)
-            .json::<RunningInfo>();
-        info.map(|info| info.subscription_set).map_err(|error| error.to_string())
+        let request = Command::request(RequestCode::GetConsumerRunningInfo).with_body(response.body);
+        request.json().map_err(|error| error.to_string())
     }
 
     pub(super) async fn consume_directly(

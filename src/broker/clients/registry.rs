@@ -231,6 +231,19 @@ impl Clients {
         self.clock.elapsed(self.started)
     }
 
+    /// Returns the users of a group's members, over both protocols.
+    pub(crate) fn users(&self, group: &Group) -> BTreeSet<String> {
+        let mut users = BTreeSet::from_iter(
+            self.sessions.members(group).iter().filter_map(|it| it.data.key.user.clone()),
+        );
+        if let Some(group) = self.consumers(group) {
+            users.extend(
+                group.members.values().filter_map(|member| Some(member.signer.name.as_deref()?.to_owned())),
+            );
+        }
+        users
+    }
+
     /// Returns the memory that counts towards `clientStateBytesMax`.
     pub(crate) fn state_bytes(&self) -> usize {
         self.usage.total()

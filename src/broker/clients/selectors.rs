@@ -39,6 +39,10 @@ impl Selector {
         Self::new(data.expression_type.as_deref(), data.sub_string.as_deref())
     }
 
+    pub(crate) fn accepts_all(&self) -> bool {
+        !self.is_sql && &*self.text == "*"
+    }
+
     /// Returns the wanted tags, or `None` for SQL92 and for `*`.
     pub(crate) fn tags(&self) -> Option<BTreeSet<&str>> {
         let tags = || self.text.split("||").map(str::trim).filter(|tag| !tag.is_empty()).collect();

@@ -22,6 +22,8 @@ pub(crate) const CONSUME_RATES: &str = "QUORATE_CONSUME_RATES";
 pub(crate) const PULL_POSITIONS: &str = "QUORATE_PULL_POSITIONS";
 /// The name under which a replica reports the reads that its quotas have delayed.
 pub(crate) const DELAYED_READS: &str = "QUORATE_DELAYED_READS";
+/// The name under which a replica reports the requests that it has rejected.
+pub(crate) const REFUSALS: &str = "QUORATE_REFUSALS";
 /// Statistics of one consumer group. Broker-wide statistics describe one replica.
 const OF_GROUP: [&str; 4] = ["GROUP_GET_NUMS", "GROUP_GET_SIZE", "QUEUE_GET_NUMS", "QUEUE_GET_SIZE"];
 /// Tools wait 3 s or more for the leader's response.

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::model::MESSAGE_TYPES;
+
 use crate::error::Error;
 
 /// Attributes by name, as they are stored.
@@ -43,8 +45,7 @@ impl Attribute {
 pub(crate) const OF_TOPICS: [Attribute; 6] = [
     Attribute::new("queue.type", false, Values::OneOf(&["BatchCQ", "SimpleCQ"])),
     Attribute::new("cleanup.policy", false, Values::OneOf(&["DELETE", "COMPACTION"])),
-    Attribute::new(MESSAGE_TYPE, true, Values::OneOf(
-        &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"])),
+    Attribute::new(MESSAGE_TYPE, true, Values::OneOf(MESSAGE_TYPES)),
     Attribute::new("reserve.time", true, Values::Number { min: -1, max: i64::MAX }),
     Attribute::new(RETENTION_MS, true, Values::Number { min: 1000, max: i64::MAX }),
     Attribute::new("lite.topic.expiration", true, Values::Number { min: -1, max: 30 * 24 * 60 }),

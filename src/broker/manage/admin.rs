@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::lag_causes::Watches;
 use crate::clients::registry::Clients;
 use crate::clients::relay::Relay;
 use crate::consume::locks::Locks;
@@ -29,4 +30,5 @@ pub(crate) struct Admin {
     pub(crate) pop: Arc<Pop>,
     pub(crate) relay: Arc<Relay>,
     pub(crate) lite: Arc<Lite>,
+    pub(crate) watches: Arc<Watches>,
 }

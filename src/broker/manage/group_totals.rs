@@ -60,6 +60,7 @@ impl Report<'_> {
         let online = connections::of_consumer(&admin.clients, group).ok();
         let mut totals = GroupTotals {
             consumers: online.as_ref().and_then(OnlineConsumers::of),
+            paused: context.metadata.groups().paused_topics(group),
             ..GroupTotals::default()
         };
         let is_subscribed =

@@ -22,9 +22,11 @@ use tracing::{info, warn};
 use super::admin::Admin;
 use crate::consume::offsets::queue_id;
 use crate::consume::offsets::trails;
+use crate::consume::pop::Key;
+use crate::context::Context;
 use crate::context::limits::{admit_offsets, check_queue_id};
-use crate::context::{Context, blocking};
 use crate::error::Error;
+use crate::lite::binding;
 use crate::retention::losses;
 use crate::tombstones::void_retries;
 
@@ -40,11 +42,13 @@ pub(crate) async fn reset(
     header: ResetOffsetRequestHeader,
     language: Language,
 ) -> Result<ResetOffsetBody, Error> {
+    check_reaches(&admin.context, &header.group, &header.topic)?;
+    admin.watches.forget(&header.group);
     let is_popped = || header.is_force && admin.pop.is_popped(&header.group, &header.topic);
     if admin.context.config().use_server_side_reset_offset
         || is_popped() && !has_pull_consumers(&admin, &header)
     {
-        on_server(&admin, header, false).await
+        on_server(&admin, header).await
     } else {
         on_clients(&admin, header, language).await
     }
@@ -67,6 +71,7 @@ pub(crate) async fn clone(admin: Arc<Admin>, header: CloneGroupOffsetRequestHead
     let (mut changes, mut cloned) = (Vec::new(), Vec::new());
     let mut admitted = Vec::new();
     for topic in topics {
+        check_reaches(context, &header.dest_group, &topic)?;
         let subscribed = online.as_ref().is_none_or(|group| group.subscriptions.contains_key(&topic));
         if context.metadata.topics().get(&topic).is_none() || !(header.offline || subscribed) {
             warn!(
@@ -116,12 +121,38 @@ pub(crate) fn correction(
     QueryCorrectionOffsetBody { correction_offsets: smallest }
 }
 
-/// `may_not_pull` tells that the consumers may be blocked, and then need a notification in every mode.
-pub(super) async fn on_server(
+/// Fails for the parent of a group's lite topics, whose own offsets the group does not use.
+pub(super) fn check_reaches(context: &Context, group: &Group, topic: &Topic) -> Result<(), Error> {
+    match binding::of_group(context, group) {
+        Some(binding) if binding.parent == *topic => Err(Error::IllegalOperation(format!(
+            "group {group} receives the lite topics of {topic}, which have offsets of their own; name one of them, as %LMQ%${topic}$NAME"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Moves the remoting consumers of a queue past a skipped message. They may be blocked, and then do not pull.
+pub(super) async fn announce_skip(
     admin: &Admin,
-    header: ResetOffsetRequestHeader,
-    may_not_pull: bool,
-) -> Result<ResetOffsetBody, Error> {
+    permit: LeaderPermit,
+    Key { topic, group, queue_id }: &Key,
+    next: QueueOffset,
+) {
+    admin.resets.put(topic, group, *queue_id, next);
+    admin.holds.wake(topic, *queue_id);
+    let (topic, group, offset) = (topic.clone(), group.clone(), Some(signed(next)));
+    let header = ResetOffsetRequestHeader {
+        topic,
+        group,
+        queue_id: Some(number(*queue_id)),
+        offset,
+        timestamp: 0,
+        is_force: true,
+    };
+    notify_remaining(admin, permit, &header, &[(*queue_id, next)], true).await;
+}
+
+async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<ResetOffsetBody, Error> {
     let ResetOffsetRequestHeader { topic, group, .. } = &header;
     let config = admin.context.topic(topic)?;
     if admin.context.known_group(group).is_none() {
@@ -169,7 +200,7 @@ pub(super) async fn on_server(
         targets = pairs.join(","),
         "offsets reset"
     );
-    notify_remaining(admin, permit, &header, &targets, may_not_pull).await;
+    notify_remaining(admin, permit, &header, &targets, false).await;
     Ok(reset_body(admin, topic, targets))
 }
 
@@ -348,12 +379,7 @@ async fn commit(admin: &Admin, permit: LeaderPermit, changes: Vec<MetadataComman
     admin.context.replication.change_all(permit, all).await?;
     drop(writes);
     admin.context.record_losses(passed).await;
-    if !admin.context.is_in_group() {
-        // Offsets are otherwise saved every few seconds, and a power failure would undo a rewind.
-        let replication = admin.context.replication.clone();
-        blocking(move || Ok(replication.save_tables()?)).await?;
-    }
-    Ok(())
+    admin.context.save_offsets().await
 }
 
 /// Sets an offset and clears the group's ordered POP state, whose acknowledgement would move the offset again.

@@ -18,14 +18,17 @@ use crate::error::Error;
 
 /// The maximum total size of the records in one response.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// How far a search that continues others reaches back in the index. The console stops earlier.
+const PAGED_MAX: usize = 20_000;
 
 /// Returns the position of the index and the newest records with a key, which may be none. The records are ordered oldest
-/// first, because clients take the first one for a unique key.
+/// first, because clients take the first one for a unique key. `before` continues an earlier search.
 pub(crate) async fn by_key(
     admin: Arc<Admin>,
     header: QueryMessageRequestHeader,
     unique: bool,
     is_local: bool,
+    before: Option<PhysicalOffset>,
 ) -> Result<(QueryMessageResponseHeader, Vec<Bytes>), Error> {
     let config = admin.context.config();
     // A query by unique key ignores the client's limit.
@@ -34,12 +37,13 @@ pub(crate) async fn by_key(
     let count_max = wanted.min(config.default_query_max_num.max(64)) as usize;
     let by_tag = header.index_type.as_deref() == Some("T");
     let (context, local_query) = (Arc::clone(&admin.context), header.clone());
-    let (indexed, mut records) = blocking(move || in_log(&context, &local_query, by_tag, count_max)).await?;
+    let (indexed, mut records) =
+        blocking(move || in_log(&context, &local_query, by_tag, count_max, before)).await?;
     let is_complete = records.len() >= count_max || (unique && !records.is_empty());
     if config.message_index_enable && !is_local && !is_complete {
         // After the local search, so that a segment that is deleted meanwhile is neither missed nor searched twice.
         let positions = records.iter().filter_map(|bytes| Some(Record::decode(bytes).ok()?.physical_offset));
-        let below = positions.fold(admin.context.store().log().min(), PhysicalOffset::min).0;
+        let below = positions.chain(before).fold(admin.context.store().log().min(), PhysicalOffset::min).0;
         let query = KeyQuery {
             topic: &header.topic,
             key: &header.key,
@@ -67,23 +71,29 @@ fn in_log(
     header: &QueryMessageRequestHeader,
     by_tag: bool,
     count_max: usize,
+    before: Option<PhysicalOffset>,
 ) -> Result<(QueryMessageResponseHeader, Vec<Bytes>), Error> {
     let store = context.store();
     let index_key = if by_tag { format!("T#{}", header.key) } else { header.key.clone() };
     let positions = store.index().query(&IndexQuery {
         topic: &header.topic,
         key: &index_key,
-        count_max,
+        count_max: if before.is_some() { PAGED_MAX } else { count_max },
         begin_timestamp: header.begin_timestamp,
         end_timestamp: header.end_timestamp,
     })?;
     let mut records: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
-    for position in positions {
+    for position in
+        positions.into_iter().filter(|at| before.is_none_or(|before| *at < before)).take(count_max)
+    {
         let Some(found) = store.record_at(position)? else { continue };
         let is_match = Record::decode(&found).is_ok_and(|record| matches(&record, header, by_tag))
             && !context.is_purged(&found);
-        if is_match && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
+        if is_match {
+            if !records.is_empty() && bytes + found.len() > RESPONSE_BYTES_MAX {
+                break;
+            }
             bytes += found.len();
             records.push(found);
         }

@@ -11,12 +11,13 @@ use quorate_protocol::remoting::body::TopicQueueMappingDetail as Mapping;
 use tracing::info;
 
 use super::queue_removal;
-use super::topics::{self, QUEUES_MAX};
+use super::topics;
 use crate::caller::Caller;
 use crate::cluster::subscribers;
 use crate::context::Context;
 use crate::context::limits::admit_topics;
 use crate::error::Error;
+use quorate_base::model::TOPIC_QUEUES_MAX;
 
 /// Sets a topic and its mapping in one change. `force` accepts an older epoch or another scope, but never moves a queue.
 pub(crate) async fn update(
@@ -105,9 +106,9 @@ fn merge(current: Mapping, mut wanted: Mapping, force: bool) -> Result<Mapping, 
 
 fn check_queues(mapping: &Mapping) -> Result<(), Error> {
     let (total, mut used) = (mapping.total_queues, BTreeSet::new());
-    if !(1..=QUEUES_MAX.cast_signed()).contains(&total) {
+    if !(1..=TOPIC_QUEUES_MAX.cast_signed()).contains(&total) {
         return Err(Error::InvalidParameter(format!(
-            "totalQueues[{total}] must be between 1 and {QUEUES_MAX}"
+            "totalQueues[{total}] must be between 1 and {TOPIC_QUEUES_MAX}"
         )));
     }
     limits::STATIC_QUEUES.check(mapping.hosted_queues.len())?;

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use quorate_base::env::spawn;
-use quorate_base::model::{Group, Perm, Topic, TopicConfig, limits, system_topic};
+use quorate_base::model::{Group, Perm, TOPIC_QUEUES_MAX, Topic, TopicConfig, limits, system_topic};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::{LossCause, TopicList, TopicQueueMappingDetail, TopicTable};
@@ -26,9 +26,6 @@ use crate::lite::binding;
 use crate::outcome::Outcome;
 use crate::retention::losses;
 use crate::tombstones;
-
-/// The maximum number of queues per topic. Apache RocketMQ has no limit, but clients cannot use a larger route.
-pub(super) const QUEUES_MAX: u32 = 65_535;
 
 /// System topics of unsupported features. Their names are still reserved.
 const FURTHER_SYSTEM_TOPICS: [&str; 3] =
@@ -210,9 +207,9 @@ pub(super) fn check(
     for (name, number) in
         [("readQueueNums", wanted.read_queue_nums), ("writeQueueNums", wanted.write_queue_nums)]
     {
-        if !(least..=QUEUES_MAX).contains(&number) {
+        if !(least..=TOPIC_QUEUES_MAX).contains(&number) {
             return Err(Error::InvalidParameter(format!(
-                "{name}[{number}] must be between {least} and {QUEUES_MAX}{reason}"
+                "{name}[{number}] must be between {least} and {TOPIC_QUEUES_MAX}{reason}"
             )));
         }
     }

@@ -24,6 +24,8 @@ pub(crate) async fn watch(broker: Arc<Broker>) {
         if led != leads {
             broker.locks.take_over(&broker.context);
             broker.resets.clear();
+            broker.watches.clear();
+            broker.stats.role_changed();
             broker.offsets.cursors.role_changed();
             broker.lite.role_changed();
             broker.pop.role_changed();

@@ -181,11 +181,7 @@ pub(super) async fn start_reporting(
         settings::start_with_group(&context, &settings).await;
     }
     let stats = Arc::new(Stats::new(clock.clone(), &context.config().broker_cluster_name));
-    let trails = Arc::new(Trails {
-        context: Arc::clone(&context),
-        clients: Arc::clone(&clients),
-        stats: Arc::clone(&stats),
-    });
+    let trails = Arc::new(Trails { context: Arc::clone(&context), clients: Arc::clone(&clients) });
     let offsets = Arc::new(ConsumerOffsets::new(Arc::clone(&trails), Arc::clone(&resets)));
     let pulls = Pulls::new(
         Arc::clone(&context),
@@ -213,6 +209,7 @@ pub(super) async fn start_reporting(
     let known_master = KnownMaster(known_master);
     let pop = Arc::new(pop);
     let broker = Arc::new(Broker {
+        watches: Arc::default(),
         lite: Arc::new(Lite::new(Arc::clone(&pop), lite)),
         idempotence,
         sends: Arc::new(sends),

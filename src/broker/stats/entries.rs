@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, RandomState};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use quorate_base::env::{lock, read_lock, write_lock};
@@ -30,6 +30,8 @@ pub(super) struct GroupEntry {
     pub(super) dead: AtomicU64,
     /// Popped messages that were redelivered because their invisible time expired.
     pub(super) revived: AtomicU64,
+    /// The time of the last acknowledgement, or 0.
+    pub(super) acked_ms: AtomicI64,
     pub(super) queues: QueueTable<QueueEntry>,
 }
 
@@ -39,8 +41,6 @@ pub(super) struct QueueEntry {
     pub(super) here: Position,
     /// The latest that another replica has reported.
     pub(super) elsewhere: Position,
-    /// The group's first unconsumed offset, and when it last changed or was delivered.
-    pub(super) head: Position,
 }
 
 impl TopicEntry {

@@ -1,7 +1,7 @@
 //! Records and samples the traffic of a broker.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use super::counter::{Counter, Period};
 use super::entries::{Class, GroupEntry, GroupIndex, QueueEntry, Quota, Table, TopicEntry};
 use super::latency::Latencies;
 use super::message_type::MessageType;
-use super::position::{Position, PullPosition};
+use super::position::PullPosition;
+use super::refusals::Refusals;
 use crate::tasks::Ledger;
 
 /// The sampling interval, as in RocketMQ's `samplingInSeconds`.
@@ -41,6 +42,7 @@ pub(crate) struct Stats {
     /// The statistics key of the broker-wide counters.
     pub(super) cluster: String,
     pub(super) started_ms: i64,
+    pub(super) role_ms: AtomicI64,
     pub(super) shards: [Table<Topic, TopicEntry>; SHARDS],
     pub(super) quota: Quota,
     pub(super) by_group: GroupIndex,
@@ -58,6 +60,7 @@ pub(crate) struct Stats {
     pub(crate) requests: RequestMetrics,
     pub(crate) grpc_calls: CallMetrics,
     pub(crate) tasks: Arc<Ledger>,
+    pub(crate) refusals: Refusals,
 }
 
 /// The messages delivered to a group from one queue in one response.
@@ -137,6 +140,7 @@ impl Stats {
             clock,
             cluster: cluster.to_owned(),
             started_ms: now_ms,
+            role_ms: AtomicI64::new(now_ms),
             shards: std::array::from_fn(|_| Table::default()),
             quota: Quota::new(BrokerConfig::default().stats_entries_max),
             by_group: GroupIndex::default(),
@@ -151,6 +155,7 @@ impl Stats {
             requests: RequestMetrics::default(),
             grpc_calls: CallMetrics::default(),
             tasks: Arc::default(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -205,45 +210,29 @@ impl Stats {
             let make = || self.queue_entry();
             entry.queues.with(&got.queue_id, (&self.quota, Class::Queue), make, |queue| {
                 queue.get.add(count, got.bytes);
-                let (now_ms, first) = (self.clock.now_ms(), QueueOffset(got.next.0.saturating_sub(count)));
-                queue.here.set(now_ms, got.next);
-                if queue.head.get().0 == 0 || first <= queue.head.get().1 {
-                    queue.head.set(now_ms, first);
-                }
+                queue.here.set(self.clock.now_ms(), got.next);
             });
         });
     }
 
-    /// Records that a group's offset has changed.
-    pub(crate) fn committed(&self, group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
-        self.with_head(group, topic, queue_id, |head| head.set(self.clock.now_ms(), offset));
-    }
-
-    /// Returns for how long a group has held its first unconsumed message. The first call starts the time if nothing else has.
-    pub(crate) fn stalled_ms(
-        &self,
-        group: &Group,
-        topic: &Topic,
-        queue_id: QueueId,
-        offset: QueueOffset,
-    ) -> i64 {
-        let (now_ms, mut stalled_ms) = (self.clock.now_ms(), 0);
-        self.with_head(group, topic, queue_id, |head| match head.get().0 {
-            0 => head.set(now_ms, offset),
-            since_ms => stalled_ms = now_ms - since_ms,
-        });
-        stalled_ms
-    }
-
-    fn with_head(&self, group: &Group, topic: &Topic, queue_id: QueueId, mut work: impl FnMut(&Position)) {
+    /// Records a pull that has found nothing, and so shows how far its consumer is.
+    pub(crate) fn passed(&self, group: &Group, topic: &Topic, queue_id: QueueId, next: QueueOffset) {
         self.group(topic, group, |entry| {
-            entry.queues.with(
-                &queue_id,
-                (&self.quota, Class::Queue),
-                || self.queue_entry(),
-                |queue| work(&queue.head),
-            );
+            let make = || self.queue_entry();
+            entry.queues.with(&queue_id, (&self.quota, Class::Queue), make, |queue| {
+                queue.here.set(self.clock.now_ms(), next)
+            });
         });
+    }
+
+    /// Records an acknowledgement. `topic` is the one that the consumer requests.
+    pub(crate) fn acked(&self, group: &Group, topic: &Topic) {
+        self.group(topic, group, |entry| entry.acked_ms.store(self.clock.now_ms(), Ordering::Relaxed));
+    }
+
+    /// Records that this replica has become the leader, or a follower. The previous leader may have taken its pull positions with it.
+    pub(crate) fn role_changed(&self) {
+        self.role_ms.store(self.clock.now_ms(), Ordering::Relaxed);
     }
 
     /// Records how far a group has pulled from another replica.
@@ -260,8 +249,8 @@ impl Stats {
     }
 
     fn queue_entry(&self) -> QueueEntry {
-        let (here, elsewhere, head) = Default::default();
-        QueueEntry { get: self.counter(), here, elsewhere, head }
+        let (here, elsewhere) = Default::default();
+        QueueEntry { get: self.counter(), here, elsewhere }
     }
 
     /// Counts a read from the store.
@@ -379,8 +368,8 @@ impl Stats {
     fn group(&self, topic: &Topic, group: &Group, count: impl FnOnce(&GroupEntry)) {
         let make = || {
             self.by_group.add(group, topic);
-            let (dead, revived, queues) = Default::default();
-            GroupEntry { get: self.counter(), sent_back: self.counter(), dead, revived, queues }
+            let (dead, revived, acked_ms, queues) = Default::default();
+            GroupEntry { get: self.counter(), sent_back: self.counter(), dead, revived, acked_ms, queues }
         };
         self.topic(topic, |entry| entry.groups.with(group, (&self.quota, Class::Group), make, count));
     }

@@ -9,6 +9,7 @@ mod latency;
 mod manager;
 mod message_type;
 mod position;
+mod refusals;
 #[cfg(test)]
 mod tests;
 mod views;
@@ -16,4 +17,5 @@ mod views;
 pub(crate) use manager::{Got, Put, SAMPLE_INTERVAL, Stats};
 pub(crate) use message_type::MessageType;
 pub(crate) use position::PullPosition;
+pub(crate) use refusals::Refused;
 pub(crate) use views::{Days, Summary};

@@ -63,14 +63,35 @@ pub(crate) struct Days {
 impl Stats {
     /// Returns the offset of a group's next pull from a queue, if the group pulled recently.
     pub(crate) fn pulled(&self, group: &Group, topic: &Topic, queue_id: QueueId) -> Option<QueueOffset> {
-        self.shard(topic)
-            .get(topic, |entry| {
-                entry.groups.get(group, |group| {
-                    group.queues.get(&queue_id, |queue| queue.here.get().max(queue.elsewhere.get()).1)
-                })
-            })
-            .flatten()
-            .flatten()
+        self.position(group, topic, queue_id).map(|(_, next)| next)
+    }
+
+    fn position(&self, group: &Group, topic: &Topic, queue_id: QueueId) -> Option<(i64, QueueOffset)> {
+        let of_group = |group: &GroupEntry| {
+            group.queues.get(&queue_id, |queue| queue.here.get().max(queue.elsewhere.get()))
+        };
+        self.shard(topic).get(topic, |entry| entry.groups.get(group, of_group)).flatten().flatten()
+    }
+
+    /// Returns true only if no pull of a group has passed a message, also at an earlier leader.
+    pub(crate) fn is_undelivered(
+        &self,
+        group: &Group,
+        (topic, id): (&Topic, QueueId),
+        offset: QueueOffset,
+        stored_ms: i64,
+    ) -> bool {
+        let (pulled_ms, next) = self.position(group, topic, id).unwrap_or_default();
+        next <= offset && pulled_ms.max(stored_ms) >= self.role_ms.load(Ordering::Relaxed)
+    }
+
+    /// Returns how long ago a group last acknowledged a message at this replica.
+    pub(crate) fn acked_ago_ms(&self, group: &Group) -> Option<i64> {
+        let mut last_ms = 0;
+        self.visit_groups(Some(group), |_, _, entry| {
+            last_ms = last_ms.max(entry.acked_ms.load(Ordering::Relaxed))
+        });
+        (last_ms > 0).then(|| (self.clock.now_ms() - last_ms).max(0))
     }
 
     /// Returns how far one group, or each, has pulled from this replica.

@@ -10,7 +10,7 @@ use quorate_protocol::remoting::header::{
     AddWritePermOfBrokerResponseHeader, BrokerHeartbeatRequestHeader, BrokerNameRequestHeader, ELECTION_MS,
     GROUP_INCARNATION, GetBrokerMemberGroupRequestHeader, QUORUM, QueryDataVersionRequestHeader,
     QueryDataVersionResponseHeader, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION,
-    UnregisterBrokerRequestHeader, WipeWritePermOfBrokerResponseHeader,
+    UnregisterBrokerRequestHeader, WITH_DOWN_GROUPS, WipeWritePermOfBrokerResponseHeader,
 };
 use quorate_protocol::remoting::{Command, json, version};
 
@@ -105,8 +105,12 @@ pub(crate) fn data_version(routes: &mut RouteTable, request: &Command, now_ms: i
     })
 }
 
-pub(crate) fn clusters(routes: &RouteTable) -> Command {
-    success().with_json(&routes.cluster_info())
+pub(crate) fn clusters(routes: &RouteTable, request: &Command) -> Command {
+    let mut info = routes.cluster_info();
+    if request.ext_fields.is_true(WITH_DOWN_GROUPS) {
+        routes.add_down_groups(&mut info);
+    }
+    success().with_json(&info)
 }
 
 pub(crate) fn members(routes: &RouteTable, request: &Command) -> Result {

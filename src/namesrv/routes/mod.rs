@@ -289,6 +289,22 @@ impl RouteTable {
         ClusterInfo { broker_addr_table: self.brokers.clone(), cluster_addr_table: self.clusters.clone() }
     }
 
+    /// Adds the remembered groups that have no registered broker.
+    pub(super) fn add_down_groups(&self, info: &mut ClusterInfo) {
+        // Release 0.5.0 saved no cluster.
+        for (name, owner) in self.claims.owners.iter().filter(|(_, owner)| !owner.cluster.is_empty()) {
+            if !info.broker_addr_table.contains_key(name) {
+                info.cluster_addr_table.entry(owner.cluster.clone()).or_default().insert(name.clone());
+                let group = BrokerData {
+                    broker_name: name.clone(),
+                    cluster: owner.cluster.clone(),
+                    ..BrokerData::default()
+                };
+                info.broker_addr_table.insert(name.clone(), group);
+            }
+        }
+    }
+
     /// Returns the members of a group; none if it is unknown.
     pub(super) fn member_group(&self, cluster: &str, broker_name: &str) -> BrokerMemberGroup {
         let broker_addrs =

@@ -259,6 +259,7 @@ codes! {
         ExplainAllLag = 30122 "EXPLAIN_ALL_LAG",
         SkipMessage = 30123 "SKIP_MESSAGE",
         PauseConsumption = 30124 "PAUSE_CONSUMPTION",
+        FindKey = 30125 "FIND_KEY",
         SyncLiteSubscription = 30130 "SYNC_LITE_SUBSCRIPTION",
         GetLosses = 30140 "GET_LOSSES",
         ReleaseGroup = 30141 "RELEASE_GROUP",

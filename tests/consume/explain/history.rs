@@ -6,7 +6,7 @@ use quorate_protocol::remoting::header::SendMessageResponseHeader;
 use serde_json::{Value, json};
 
 use super::Site;
-use crate::harness::{Consumer, InProcessCluster, Outgoing, Pop, Pull, Servers, request, wait};
+use crate::harness::{Consumer, InProcessCluster, Outgoing, Pop, Pull, Servers, request, update_topic, wait};
 use crate::produce::transactions::Half;
 use crate::security::users::{SECURED, about, create, signed};
 
@@ -72,6 +72,7 @@ async fn an_offset_beyond_a_message_does_not_make_it_consumed() {
         member.commit("%RETRY%G", 1).await;
         assert_eq!(site.events("dead").await, "STORED DEAD_LETTER REDELIVERED");
         assert_eq!(site.state("dead", "G").await, "CONSUMED");
+        assert_eq!(site.history("dead").await["groups"][0]["attempts"], 1, "a redelivery is no failure");
 
         site.json("skipAccumulatedMessage -g G -t T").await;
         drop(member);
@@ -221,29 +222,98 @@ async fn a_user_sees_only_its_own_groups() {
         (printed.contains("Mine") && printed.contains("1 consumer groups are omitted")).then_some(())
     })
     .await;
+    let hidden = Outgoing { topic: "Secret", properties: &[("UNIQ_KEY", "s")], ..Outgoing::default() };
+    peer.ok(signed("root", hidden.v2())).await;
+    let search = cluster.mqadmin("messageHistory -i s").signed_by("alice", "alice-password").await;
+    assert!(!search.complained(1, "the topics that you may not read").printed().contains("Secret"));
+
+    // A consumer with traces sends them as its own user.
+    peer.ok(signed("alice", Consumer { group: "Mine", ..Consumer::default() }.heartbeat())).await;
+    peer.call(signed("alice", Outgoing { topic: "RMQ_SYS_TRACE_TOPIC", ..Outgoing::default() }.v2())).await;
+    for line in ["explainLag -g Mine --after 3600", "doctor"] {
+        let printed = cluster.mqadmin(line).signed_by("root", "root-password").await.printed();
+        assert!(printed.contains("of user alice on RMQ_SYS_TRACE_TOPIC was rejected 1 times"), "{printed}");
+    }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_of_a_push_consumer_waits_only_for_the_pause_of_its_retry_topic() {
+async fn a_key_finds_the_steps_of_an_order_in_all_topics() {
+    let site = Site::start(1).await;
+    let id = "7F0000010A2B18B4AAC2000000000001";
+    site.send(id, &[("KEYS", "order-7"), ("TAGS", "created")]).await;
+    let properties =
+        [("UNIQ_KEY", "later"), ("KEYS", "order-7"), ("TAGS", "remind"), ("TIMER_DELAY_SEC", "3600")];
+    site.peer.ok(update_topic("Reminders", 1, "")).await;
+    site.peer.send(&Outgoing { topic: "Reminders", properties: &properties, ..Outgoing::default() }).await;
+    let found = site.json("messageHistory -k order-7").await;
+    let mut steps = Vec::from_iter(
+        found["messages"].as_array().unwrap().iter().map(|it| format!("{} {}", it["topic"], it["tag"])),
+    );
+    steps.sort();
+    assert_eq!(steps, [r#""Reminders" "remind""#, r#""T" "created""#]);
+    assert!(site.cluster.mqadmin("messageHistory -k order-7").await.out.contains("Tag: created"));
+    for command in ["messageHistory", "messageHistory -t T", "queryMsgByUniqueKey -t T"] {
+        assert!(
+            site.cluster
+                .mqadmin(&format!("{command} -i {}", id.to_lowercase()))
+                .await
+                .succeeded()
+                .out
+                .contains(id)
+        );
+    }
+    site.cluster.mqadmin("messageHistory -k order-8").await.complained(1, "no topic has a message");
+
+    for number in 0..17 {
+        site.send(&format!("many-{number}"), &[("KEYS", "many")]).await;
+    }
+    assert_eq!(site.json("messageHistory -k many").await["omitted"], json!(["older messages with this key"]));
+    site.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_without_an_index_does_not_call_a_message_absent() {
+    let mut cluster = InProcessCluster::prepare(1, &["messageIndexEnable=false"]).await;
+    cluster.start_stopped().await;
+    cluster.peer(0).ok(update_topic("T", 1, "")).await;
+    for line in ["messageHistory -k k", "messageHistory -t T -k k", "queryMsgByKey -t T -k k"] {
+        cluster.mqadmin(line).await.complained(1, "messageIndexEnable=false");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumed_message_is_not_called_skipped_after_two_resets() {
     let site = Site::start(1).await;
     let member = site.join("G", "one", "*", 0).await;
-    site.send("failed", &[]).await;
-    member.send_back(&member.pull("T", 0).await[0], "1").await;
+    for id in ["again", "once", "never"] {
+        site.send(id, &[]).await;
+    }
+    member.pull("T", 0).await;
+    member.commit("T", 2).await;
+    site.json("resetOffsetByTime -g G -t T -s 10m").await;
+    assert_eq!(member.peer.pull(&Pull::default()).await.code, 21, "the member receives the reset");
     member.commit("T", 1).await;
-    wait("the retry", async || site.events("failed").await.ends_with("RETRY_STORED").then_some(())).await;
-    let reason = async || site.history("failed").await["groups"][0]["reason"].take();
-    let pull = Pull { topic: "%RETRY%G", ..Pull::default() };
+    site.json("skipAccumulatedMessage -g G -t T").await;
+    assert_eq!(site.states("again once never", "G").await, "CONSUMED UNKNOWN SKIPPED");
+    site.cluster.stop().await;
+}
 
-    site.json("pauseGroup -g G -t T").await;
-    assert_ne!(reason().await, "the group is paused");
-    wait("the pause", async || {
-        site.cluster.mqadmin("pauseGroup -g G -t %RETRY%G").await.is_success().then_some(())
-    })
-    .await;
-    assert_eq!(site.peer.pull(&pull).await.code, 19);
-    assert_eq!(reason().await, "the group is paused");
-    site.json("resumeGroup -g G -t %RETRY%G").await;
-    assert_eq!(site.peer.pull(&pull).await.code, 0);
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_does_not_deny_what_the_old_one_has_delivered() {
+    let mut site = Site::start(3).await;
+    let member = site.join("G", "one", "*", 0).await;
+    site.send("held", &[]).await;
+    member.commit("T", 0).await;
+    member.pull("T", 0).await;
+    site.cluster.stop_replicas(&|_| true).await;
+    site.cluster.start_stopped().await;
+    site.peer = site.cluster.peer(site.cluster.leader().await);
+    site.routed().await;
+    site.peer.ok(Consumer::default().heartbeat()).await;
+    assert_eq!(site.state("held", "G").await, "UNKNOWN");
+    site.peer.pull(&Pull { offset: 1, ..Pull::default() }).await;
+    assert_eq!(site.state("held", "G").await, "IN_FLIGHT");
     site.cluster.stop().await;
 }

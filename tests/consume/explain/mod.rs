@@ -1,5 +1,6 @@
-//! `messageHistory`, `explainLag`, and the commands that act on their findings.
+//! `messageHistory`, `explainLag`, and the commands that act on their findings. `tests/incidents` has the stock clients.
 
+mod actions;
 mod history;
 mod lag;
 
@@ -50,6 +51,16 @@ impl Site {
             .send(&Outgoing { body: id.as_bytes(), properties: &properties, ..Outgoing::default() })
             .await
             .msg_id
+    }
+
+    async fn send_all(&self, ids: &str) {
+        for id in ids.split(' ') {
+            self.send(id, &[]).await;
+        }
+    }
+
+    async fn explained(&self, group: &str, after: u32) -> Value {
+        self.json(&format!("explainLag -g {group} -t T --after {after}")).await["queues"][0].take()
     }
 
     /// Connects a push consumer, which starts at `offset` unless its group has one.

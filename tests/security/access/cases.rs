@@ -142,6 +142,7 @@ pub(super) const CASES: &[Case] = &[
     case(&[314], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T srcGroup=G destGroup=G")),
     case(&[30080, 30081, 30082], Super, |_| fields("holder=test hours=1 name=absent")),
     case(&[30063], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T offset=0")),
+    case(&[30125], Grants(&[(Topic, "Sub Get")]), |_| fields("key=k")),
     case(&[30120], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T")),
     case(&[30130], Grants(&[(Topic, "Sub"), (Group, "Sub")]), |_| fields("topic=T consumerGroup=G").with_body(r#"{"clientId":"c","action":"add","names":[]}"#)),
     case(&[200074], GET_CLUSTER, |_| fields("")),

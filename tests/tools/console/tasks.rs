@@ -132,3 +132,21 @@ async fn a_read_only_console_shows_the_cluster_and_changes_nothing() {
     client.post("/api/topic/delete", json!({ "name": "T" })).await.fails(403, "read-only");
     client.get("/api/topic/config?name=T").await.ok();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filtered_search_by_key_reaches_beyond_the_newest_messages() {
+    let cluster = TestCluster::start().await.registered().await;
+    let console = Console::start(&cluster, &[]);
+    for tag in ["created"].into_iter().chain(["updated"; 200]) {
+        cluster
+            .peer()
+            .send(&Outgoing { properties: &[("KEYS", "k"), ("TAGS", tag)], ..Outgoing::default() })
+            .await;
+    }
+    console.client().wait_for_topic("T").await;
+    assert_eq!(
+        console.client().get("/api/messages?topic=T&key=k&tag=created").await.column("queueOffset"),
+        json!([0])
+    );
+    cluster.stop().await;
+}

@@ -1,7 +1,17 @@
 // The client of the JSON API. The response types are in types.d.ts.
 
 import { queryString } from "./dom.js";
-import { t } from "./i18n.js";
+import { language, t } from "./i18n.js";
+
+/** The servers' errors are English, so these precede them in another language. @type {Record<string, string>} */
+const MISTAKES = {
+  name: t("The name is invalid."),
+  exists: t("This name exists already."),
+  readQueues: t("There must be at least as many read queues as write queues."),
+  reorder: t("This change can reorder messages."),
+  ownUser: t("You cannot delete, disable or demote yourself."),
+  groupDown: t("A broker group has no master, so nothing was changed."),
+};
 
 export class ApiError extends Error {
   /**
@@ -54,10 +64,10 @@ async function request(path, query, options) {
   const body = await response.json().catch(() => null);
   if (response.ok && body) return body;
   if (response.status === 401 && path !== "session") dispatchEvent(new Event("signedout"));
-  throw new ApiError(
-    response.status,
-    body?.error ?? t("Unexpected response with HTTP status {status}", { status: response.status }),
-  );
+  const reason =
+    body?.error ?? t("Unexpected response with HTTP status {status}", { status: response.status });
+  const summary = language === "en" ? undefined : MISTAKES[body?.kind];
+  throw new ApiError(response.status, summary ? `${summary} (${reason})` : reason);
 }
 
 /** @param {unknown} error */

@@ -74,3 +74,13 @@ export function names(all, shown = 3) {
 export function sum(values) {
   return values.reduce((/** @type {number} */ total, value) => total + (value ?? 0), 0);
 }
+
+/**
+ * Formats a count that omits some of its parts as a lower bound.
+ * @param {number} value
+ * @param {boolean} isPartial
+ */
+export function partialCount(value, isPartial) {
+  if (!isPartial) return count(value);
+  return value > 0 ? `≥ ${count(value)}` : UNKNOWN;
+}

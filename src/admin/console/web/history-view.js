@@ -1,7 +1,7 @@
 // The timeline of a message, and its state in each consumer group.
 
 import { get } from "./api.js";
-import { badge, h, link } from "./dom.js";
+import { badge, empty, h, link } from "./dom.js";
 import { count, dateTime, UNKNOWN } from "./format.js";
 import { t } from "./i18n.js";
 import { panel } from "./panel.js";
@@ -37,21 +37,36 @@ const STATES = {
 };
 
 /**
- * @param {string} topic
+ * @param {string} topic If it is empty, all topics are searched.
  * @param {string} key A message ID or a key.
  * @param {AbortSignal} signal
  */
 export function historyPanel(topic, key, signal) {
   const load = () => get("message/history", { topic, key });
-  return panel({ signal, load, render: ({ messages }) => messages.map(history) }).element;
+  const render = (
+    /** @type {import("./types").Queries["message/history"] & import("./types").Warnings} */ found,
+  ) => (found.messages.length > 0 || topic ? found.messages.map(history) : [nothingFound(found)]);
+  return panel({ signal, load, render }).element;
+}
+
+/** @param {import("./types").Warnings} response A warning names the messages that were not examined. */
+export function nothingFound({ warnings }) {
+  const title = warnings.length > 0 ? t("No match among the examined messages") : t("No messages found");
+  return empty(title, t("Check the topic and the search criteria."));
 }
 
 /** @param {import("./types").MessageHistory} message */
-function history({ msgId, events, groups, hiddenGroups }) {
+function history({ msgId, topic, tag, events, groups, hiddenGroups }) {
   return h(
     "section",
     { class: "card", "aria-label": t("History") },
-    h("h2", {}, t("History of {id}", { id: msgId })),
+    h(
+      "h2",
+      {},
+      t("History of {id}", { id: msgId }),
+      " ",
+      h("small", {}, [topic, tag].filter(Boolean).join(" · ")),
+    ),
     table(events, [
       { title: t("Time"), class: "nowrap", cell: (event) => dateTime(event.atMs) },
       { title: t("Event"), class: "nowrap", cell: (event) => EVENTS[event.kind] ?? event.kind },
@@ -62,7 +77,7 @@ function history({ msgId, events, groups, hiddenGroups }) {
       table(groups, [
         { title: t("Consumer group"), cell: (row) => link("group", row.group) },
         { title: t("State"), cell: (row) => badge(...(STATES[row.state] ?? [row.state, "plain"])) },
-        { title: t("Failures"), class: "number", cell: (row) => count(row.attempts) },
+        { title: t("Failures"), class: "number", cell: failures },
         { title: t("Reason"), cell: (row) => row.reason || UNKNOWN },
       ]),
     hiddenGroups > 0 &&
@@ -72,6 +87,12 @@ function history({ msgId, events, groups, hiddenGroups }) {
         t("Consumer groups that you may not see: {count}", { count: hiddenGroups }),
       ),
   );
+}
+
+/** @param {import("./types").MessageHistory["groups"][number]} row */
+function failures({ attempts, hasLocalRetries }) {
+  if (!hasLocalRetries) return count(attempts);
+  return attempts > 0 ? `≥ ${count(attempts)}` : t("Unknown");
 }
 
 /** @param {import("./types").MessageHistory["events"][number]} event */

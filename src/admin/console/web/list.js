@@ -50,7 +50,9 @@ export function list({ parameters, signal }, { path, texts, columns, sort = "nam
     load,
     intervalMs: REFRESH_MS,
     whenDenied: () => detail && openByName(detail),
-    render({ items, offset, total }) {
+    render({ items, offset, total, warnings }) {
+      if (total === 0 && warnings.length > 0)
+        return [empty(t("Unknown"), t("The broker groups that have responded have none."))];
       if (total === 0) {
         return [
           state.search

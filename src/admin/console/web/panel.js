@@ -52,7 +52,14 @@ export function panel({ signal, load, render, intervalMs, whenDenied }) {
       if (!repeats) loadedAt = 0;
       if (loadedAt) content.classList.add("stale");
       else patch(content, status === 403 && whenDenied?.());
-      patch(notices, failure(status, describe(error)));
+      // A user with few permissions has made no mistake.
+      const isExpected = status === 403 && whenDenied && content.hasChildNodes();
+      patch(
+        notices,
+        isExpected
+          ? h("div", { class: "notice" }, `${TITLES[403]}: ${describe(error)}`)
+          : failure(status, describe(error)),
+      );
     }
     element.removeAttribute("aria-busy");
     if (intervalMs && repeats) timer = setTimeout(refreshIfVisible, intervalMs);

@@ -62,6 +62,7 @@ export interface TopicRow {
 }
 
 export interface Topic {
+  isPartial: boolean;
   name: string;
   sendRate: number;
   size: { localBytes: number; tieredBytes: number } | null;
@@ -126,6 +127,8 @@ export interface DeadLetterRow {
 }
 
 export interface GroupRow {
+  paused: string[];
+  isPartial: boolean;
   name: string;
   topics: string[];
   lag: number;
@@ -135,6 +138,7 @@ export interface GroupRow {
 }
 
 export interface Group {
+  isPartial: boolean;
   name: string;
   lag: number;
   lagAgeMs: number | null;
@@ -259,6 +263,8 @@ export interface DrainStatus {
 
 export interface MessageHistory {
   msgId: string;
+  topic: string;
+  tag: string | null;
   events: {
     kind: string;
     brokerName: string;
@@ -269,7 +275,7 @@ export interface MessageHistory {
     queueId: number | null;
     queueOffset?: number;
   }[];
-  groups: { group: string; state: string; attempts: number; reason: string }[];
+  groups: { group: string; state: string; attempts: number; hasLocalRetries: boolean; reason: string }[];
   hiddenGroups: number;
 }
 
@@ -292,7 +298,19 @@ export interface QueueLag extends Queue {
   lag: number;
   cause: string;
   reason: string;
-  blocking: { msgId: string; offsetMsgId: string; queueOffset: number } | null;
+  subscribedTopic: string | null;
+  isWatching: boolean;
+  blocking: { msgId: string; offsetMsgId: string; queueOffset: number; needsRestart: boolean } | null;
+  suspects: { offsetMsgId: string } | null;
+}
+
+export interface Refusal {
+  request: string;
+  user: string | null;
+  topic: string | null;
+  address: string;
+  reason: string;
+  count: number;
 }
 
 export interface MemberFilter {
@@ -313,11 +331,12 @@ export interface Queries {
   topics: List<TopicRow>;
   topic: Topic;
   "topic/lite": { total: number; items: LiteTopic[]; next: string | null };
+  "topic/choices": { messageTypes: string[]; queuesMax: number };
   "topic/config": { configs: TopicConfig[] };
   groups: List<GroupRow>;
   group: Group;
   "group/config": { configs: GroupConfig[] };
-  "group/lag": { queues: QueueLag[]; filters: MemberFilter[] };
+  "group/lag": { queues: QueueLag[]; filters: MemberFilter[]; refusals: Refusal[]; broadcasts: boolean };
   "group/lite": { lag: number; largest: LiteLag[]; oldest: LiteLag[] };
   "group/readers": { readers: Reader[] };
   "group/reset-preview": { skipped: number; repeated: number };
@@ -333,7 +352,7 @@ export interface Queries {
 type Changes = Record<
   | `topic/${"update" | "delete"}`
   | "groups"
-  | `group/${"update" | "delete" | "pause"}`
+  | `group/${"update" | "delete"}`
   | "quotas"
   | "users"
   | `user/${"update" | "delete" | "grant" | "revoke"}`,
@@ -350,6 +369,7 @@ export interface Actions extends Changes {
   topics: { name: string; brokerNames: string[] };
   messages: { msgId: string; sendStatus: string };
   "group/reset-offsets": { queues: object[] };
+  "group/pause": { fetched: number | null };
   "group/skip-message": object;
   "dead-letters/redeliver": { redelivered: number; alreadyRedelivered: number; discarded: number };
 }

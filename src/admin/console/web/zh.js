@@ -95,14 +95,11 @@ export const zh = {
   "Connection lost": "连接已断开",
   "Consume in order (FIFO)": "顺序消费（FIFO）",
   "Consume quota": "消费配额",
-  Consumed: "消费",
-  "Consumed (msg/s)": "消费（条/秒）",
+  Consumed: "已消费",
   "Consumed up to": "已消费至",
   "Consumer group": "消费者组",
   "Consumer groups": "消费者组",
   "Consumer groups that you may not see: {count}": "无权查看的消费者组：{count}",
-  "Consumers receive no messages of a paused topic, and no errors. Their other topics continue.":
-    "消费者不会收到已暂停主题的消息，也不会收到错误。其他主题不受影响。",
   "Consumption enabled": "允许消费",
   "Continue at": "重置到",
   "Continue with the next page to search older messages.": "翻到下一页可继续查询更早的消息。",
@@ -553,4 +550,36 @@ export const zh = {
   "{time} from {host}": "{time}，来自 {host}",
   "{time} on {host}": "{time}，存储于 {host}",
   "{title} failed: {reason}": "{title}失败：{reason}",
+  Stalled: "停滞",
+  Rejected: "被拒绝",
+  "The consumers broadcast and keep their own offsets, so their lag is unknown.":
+    "消费者使用广播模式并自行保存位点，因此堆积量未知。",
+  "Watching…": "观察中…",
+  "Recently rejected requests": "最近被拒绝的请求",
+  Request: "请求",
+  Times: "次数",
+  "Then restart its consumer, which keeps working on it.": "之后请重启其消费者，因为它仍在处理这条消息。",
+  "Consumers receive no messages and no retries of a paused topic, and no errors. Retries of other topics can wait behind those.":
+    "消费者不会收到已暂停主题的消息和重试消息，也不会收到错误。其他主题的重试消息可能排在其后等待。",
+  "Paused {topic}. Consumers still process what they have fetched.":
+    "已暂停 {topic}。消费者仍会处理已拉取的消息。",
+  "Paused {topic}. Consumers still process {count} fetched messages.":
+    "已暂停 {topic}。消费者仍会处理已拉取的 {count} 条消息。",
+  "No match among the examined messages": "已检查的消息中没有匹配项",
+  "All topics": "所有主题",
+  "The broker groups that have responded have none.": "已响应的 Broker 组中没有结果。",
+  "Delivered (msg/s)": "投递（条/秒）",
+  Delivered: "投递",
+  "The counts include the messages that a filter of the group excludes.":
+    "这些数量包含被该消费者组的过滤条件排除的消息。",
+  "Your account cannot see the cluster": "您的账号无权查看集群",
+  "Open a topic or a consumer group by its name, or search for messages.":
+    "请按名称打开主题或消费者组，或者搜索消息。",
+  Down: "已停止",
+  "The name is invalid.": "名称无效。",
+  "This name exists already.": "该名称已存在。",
+  "There must be at least as many read queues as write queues.": "读队列数不能少于写队列数。",
+  "This change can reorder messages.": "此更改可能打乱消息顺序。",
+  "You cannot delete, disable or demote yourself.": "不能删除、禁用或降级自己的账号。",
+  "A broker group has no master, so nothing was changed.": "有 Broker 组没有 Master，因此未做任何更改。",
 };

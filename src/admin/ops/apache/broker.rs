@@ -13,7 +13,7 @@ use quorate_protocol::remoting::body::{BrokerData, ConsumeType, ConsumerConnecti
 use crate::client::{Session, is_refused, master, only};
 use crate::ops::broker::settings;
 use crate::ops::consumers::connections_in;
-use crate::ops::running_info::RunningInfo;
+use crate::ops::running_info;
 
 /// How many clients of a group may fail to respond before its order counts as unknown.
 const CLIENTS_MAX: usize = 3;
@@ -65,7 +65,7 @@ impl ApacheBroker {
             return false;
         }
         for client in consumers.connection_set.iter().take(CLIENTS_MAX) {
-            if let Ok(info) = RunningInfo::of(session, &self.master, group, &client.client_id, false).await {
+            if let Ok(info) = running_info::of(session, &self.master, group, &client.client_id, false).await {
                 return info.is_orderly();
             }
         }

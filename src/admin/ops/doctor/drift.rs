@@ -9,6 +9,7 @@ use crate::ops::catalog::{Catalog, Difference, Kind};
 use crate::ops::health::finding::Finding;
 use crate::ops::health::finding::Severity::{Error, Warning};
 use crate::ops::health::survey::BrokerGroup;
+use crate::ops::topic::message_type;
 
 pub(super) const DRIFT: &str = "drift";
 
@@ -59,7 +60,12 @@ fn compare(catalogs: &[Catalog]) -> Vec<Finding> {
 fn drift(source: &Catalog, target: &Catalog) -> Vec<Difference> {
     let mut differences = source.differences(target);
     let confined = source.reordered(target, &differences);
-    differences.retain(|difference| difference.topic().is_none_or(|topic| !confined.contains(topic)));
+    let has_two_types = |difference: &Difference| {
+        difference.topics().is_some_and(|(wanted, found)| {
+            found.is_some_and(|found| message_type(found) != message_type(wanted))
+        })
+    };
+    differences.retain(|it| has_two_types(it) || it.topic().is_none_or(|topic| !confined.contains(topic)));
     differences
 }
 
@@ -73,11 +79,19 @@ fn report(source: &Catalog, target: &Catalog, differences: &[Difference]) -> Vec
             let matching = of_kind.iter().filter(|difference| difference.missing == missing);
             let names: Vec<&str> = matching.map(|difference| difference.name.as_str()).collect();
             if !names.is_empty() {
+                let copy = format!("If {from} is right, run: mqadmin syncGroup -g {to} --from {from}");
+                // Nothing tells a missed creation from a missed revocation.
+                let remedy = match kind {
+                    Kind::User | Kind::Acl => format!(
+                        "If they were revoked while {from} was down, repeat that command first. {copy}"
+                    ),
+                    _ => copy,
+                };
                 findings.push(severity.finding(
                     DRIFT,
                     to,
                     format!("{}s {state} {from}: {}", kind.name(), some_names(&names)),
-                    format!("If {from} is right, run: mqadmin syncGroup -g {to} --from {from}"),
+                    remedy,
                 ));
             }
         }

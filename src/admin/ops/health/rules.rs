@@ -57,7 +57,11 @@ pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> V
     let mut findings = names::conflicts(survey, group);
     findings.extend(migration::leftovers(group));
     if group.members.is_empty() && group.failed.is_empty() {
-        findings.push(Critical.finding(ROUTES, &group.name, "no broker is registered", CHECK_NAMESRV_ADDR));
+        let remedy = format!(
+            "{CHECK_NAMESRV_ADDR} If the group is retired, run: mqadmin forgetGroup -g {}",
+            group.name
+        );
+        findings.push(Critical.finding(ROUTES, &group.name, "no broker is registered", remedy));
         return findings;
     }
     for (address, error) in &group.failed {

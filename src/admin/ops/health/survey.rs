@@ -27,7 +27,7 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct Scope {
     pub(crate) cluster: Option<String>,
-    /// Groups that must exist. If this is empty, all registered groups are checked.
+    /// Groups that must exist. If this is empty, all groups that the name servers know are checked.
     pub(crate) groups: Vec<String>,
     /// The number of slaves that each master must have.
     pub(crate) slaves: usize,
@@ -136,6 +136,12 @@ impl Survey {
         let named = || scope.groups.iter().map(|name| name.trim());
         for name in named() {
             groups.entry(name).or_default();
+        }
+        for (name, claims) in self.claims.iter().flatten().filter(|_| scope.groups.is_empty()) {
+            let cluster = claims.owner.as_ref().map_or("", |owner| &owner.cluster);
+            if !cluster.is_empty() && scope.cluster.as_ref().is_none_or(|wanted| wanted.trim() == cluster) {
+                cluster.clone_into(&mut groups.entry(name).or_default().0.cluster);
+            }
         }
         // A group that runs without routes accepts no sends.
         for claimant in self.claims.iter().flat_map(BTreeMap::values).flat_map(|claims| &claims.claimants) {

@@ -76,8 +76,10 @@ pub(super) async fn forward_to_dead_letter_queue(
     let consumer = Consumer::of(call, request.group.as_ref(), request.topic.as_ref())?;
     let receipt = Receipt::parse(&request.receipt_handle)?;
     let origin = call.origin();
-    consumer.check_ack(&origin, &receipt.handle).await.map_err(handle_status)?;
-    consumer.copy_to_dead_letters(&origin, &receipt).await?;
+    // An operator may have skipped the message, or the SDK may repeat this call.
+    if !consumer.check_ack(&origin, &receipt.handle).await.map_err(handle_status)? {
+        consumer.copy_to_dead_letters(&origin, &receipt).await?;
+    }
     // The copy exists, so no error may claim that the call had no effect.
     consumer.ack(&origin, &receipt.handle).await.map_err(|error| {
         let reason =

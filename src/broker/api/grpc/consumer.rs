@@ -76,8 +76,8 @@ impl Consumer {
         origin.run(&handle.broker_name, &header).await
     }
 
-    /// Returns the result that [`Self::ack`] would have, and changes nothing.
-    pub(super) async fn check_ack(&self, origin: &Origin<'_>, handle: &Handle) -> Result<(), Error> {
+    /// Fails as [`Self::ack`] would, and changes nothing. Returns whether the message is acknowledged already.
+    pub(super) async fn check_ack(&self, origin: &Origin<'_>, handle: &Handle) -> Result<bool, Error> {
         let delivery =
             BatchAckMessageRequestBody { acks: vec![self.batch_ack(handle, &[])], broker_name: None };
         origin.run(&handle.broker_name, &CheckAck { delivery, offset: handle.offset }).await

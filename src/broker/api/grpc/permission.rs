@@ -13,6 +13,7 @@ use super::access;
 use super::call::Call;
 use crate::context::Context;
 use crate::context::requester::Requester;
+use crate::stats::Refused;
 
 /// A request with a permission rule.
 pub(super) trait Permission {
@@ -25,20 +26,34 @@ pub(super) fn check(call: &Call, request: &impl Permission) -> Result<(), Status
     let is_exempt = access::is_exempt(call.context(), &call.requester, call.method);
     let mut check = Check { call, is_exempt, denied: None };
     request.visit(&mut check)?;
-    check.denied.map_or(Ok(()), |denied| access::deny(call.context(), &call.requester, call.method, denied))
+    let Some((denied, group, topic)) = check.denied else { return Ok(()) };
+    let (error, Requester { principal, source }) = (call.context().denial(&denied), &call.requester);
+    let (request, group, topic) = (call.method.name(), group.as_deref(), topic.as_deref());
+    access::deny(call.context(), &call.requester, call.method, denied).inspect_err(|_| {
+        call.broker
+            .stats
+            .refusals
+            .note(Refused { request, user: principal.name(), group, topic, address: source.ip() }, &error);
+    })
 }
 
 /// Keeps the first denial, so that audit-only mode counts a call once.
 pub(super) struct Check<'a> {
     call: &'a Call,
     is_exempt: bool,
-    denied: Option<Denied>,
+    /// With its group and its topic.
+    denied: Option<(Denied, Option<String>, Option<String>)>,
 }
 
 impl Check<'_> {
-    fn require(&mut self, rule: impl FnOnce(&Requester, &Context) -> Result<(), Denied>) {
+    fn require(
+        &mut self,
+        (group, topic): (Option<&str>, Option<&str>),
+        rule: impl FnOnce(&Requester, &Context) -> Result<(), Denied>,
+    ) {
         if !self.is_exempt && self.denied.is_none() {
-            self.denied = rule(&self.call.requester, self.call.context()).err();
+            let denied = rule(&self.call.requester, self.call.context()).err();
+            self.denied = denied.map(|denied| (denied, group.map(str::to_owned), topic.map(str::to_owned)));
         }
     }
 }
@@ -110,7 +125,9 @@ fn on_group(check: &mut Check<'_>, group: &str) -> Result<(), Status> {
     let too_long =
         |exceeded: limits::Exceeded| Status::new(pb::Code::IllegalConsumerGroup, exceeded.to_string());
     limits::GROUP_NAME.check_len(group).map_err(too_long)?;
-    check.require(|requester, context| requester.authorize(context, Resource::Group(group), &[Sub]));
+    check.require((Some(group), None), |requester, context| {
+        requester.authorize(context, Resource::Group(group), &[Sub])
+    });
     Ok(())
 }
 
@@ -122,7 +139,9 @@ fn on_topic(
 ) -> Result<(), Status> {
     let too_long = |exceeded: limits::Exceeded| Status::new(pb::Code::IllegalTopic, exceeded.to_string());
     limits::TOPIC_NAME.check_len(topic).map_err(too_long)?;
-    check.require(|requester, context| requester.authorize_topic(context, topic, group, actions));
+    check.require((group, Some(topic)), |requester, context| {
+        requester.authorize_topic(context, topic, group, actions)
+    });
     Ok(())
 }
 

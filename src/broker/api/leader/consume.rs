@@ -18,7 +18,7 @@ use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
 use super::{Operation, Origin};
 use crate::api::remoting::commits::OF_CONSUMER;
-use crate::api::remoting::pop::{ABANDON, CHECK_OFFSET, LITE_CLIENT, REJECT_STALE, RENEW, UNTRIED};
+use crate::api::remoting::pop::{ABANDON, CHECK_OFFSET, IS_ACKED, LITE_CLIENT, REJECT_STALE, RENEW, UNTRIED};
 use crate::consume::numbers::{queue_id, signed};
 use crate::consume::offsets::queue;
 use crate::consume::pop::{IfStale, PopResult, PopStatus};
@@ -251,7 +251,7 @@ impl Operation for BatchAckMessageRequestBody {
     }
 }
 
-/// Returns the result that an acknowledgement of one message would have.
+/// Fails as an acknowledgement of one message would. Returns whether the message is acknowledged already.
 pub(crate) struct CheckAck {
     /// Names one delivery, with an empty bit set.
     pub(crate) delivery: BatchAckMessageRequestBody,
@@ -259,13 +259,13 @@ pub(crate) struct CheckAck {
 }
 
 impl Operation for CheckAck {
-    type Output = ();
+    type Output = bool;
 
     fn code(&self) -> RequestCode {
         RequestCode::BatchAckMessage
     }
 
-    async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<()>, Error> {
+    async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<bool>, Error> {
         Ok(Outcome::pending(origin.broker.pop.check_ack(self.delivery.clone(), self.offset)?))
     }
 
@@ -273,8 +273,8 @@ impl Operation for CheckAck {
         request.with_json(&self.delivery).with_field(CHECK_OFFSET, self.offset.to_string())
     }
 
-    fn decode(&self, _: Command) -> Result<(), Error> {
-        Ok(())
+    fn decode(&self, response: Command) -> Result<bool, Error> {
+        Ok(response.ext_fields.is_true(IS_ACKED))
     }
 }
 

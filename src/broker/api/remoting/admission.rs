@@ -9,7 +9,7 @@ use quorate_protocol::remoting::{Answer, Body, Command, Connection};
 use quorate_requests::{Kind, Protection, Served};
 
 use super::access;
-use super::refusal::{delayed, refused};
+use super::refusal::{delayed, refused, rejected};
 use super::request::Admitted;
 use crate::cluster::forward;
 use crate::context::rights::Rights;
@@ -49,7 +49,7 @@ pub(super) fn admit(
     command.ext_fields.remove(forward::TARGET);
     let mut request = Admitted::new(connection, served, command);
     let reject =
-        |request: &Admitted, error| delayed(Answer::Now(refused(broker, served, error)), request.misread());
+        |request: &Admitted, error| delayed(Answer::Now(rejected(broker, request, error)), request.misread());
     if let Err(denied) = checked {
         return Err(Box::new(reject(&request, context.denial(&denied))));
     }

@@ -7,7 +7,7 @@ use quorate_protocol::remoting::{Answer, Command, Connection};
 use quorate_requests::{Effect, Kind};
 use tokio::time::{Instant, timeout_at};
 
-use super::refusal::{refused, with_fields};
+use super::refusal::{rejected, with_fields};
 use super::request::{Admitted, Request};
 use super::{abandoned, commits, handlers};
 use crate::api::lease::{Lease, run_at_leader};
@@ -58,11 +58,11 @@ pub(super) async fn at_leader(
                             Box::pin(find_leader(broker, connection, request, arrived, ticket)).await
                         }
                         Ok(answer) => finished(ticket.as_ref(), answer),
-                        Err(error) => refused(&broker, request.served, error),
+                        Err(error) => rejected(&broker, &request, error),
                     }
                 });
             }
-            Err(error) if lease.is_final(&error) => return Answer::Now(refused(broker, served, error)),
+            Err(error) if lease.is_final(&error) => return Answer::Now(rejected(broker, &request, error)),
             Err(_) => {}
         }
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use quorate_auth::{Action, Resource};
-use quorate_base::model::{Group, limits};
+use quorate_base::model::{Group, Topic, limits};
 use quorate_protocol::remoting::body::GroupList;
-use quorate_protocol::remoting::header::ExplainLagRequestHeader;
+use quorate_protocol::remoting::header::{ExplainLagRequestHeader, FindKeyRequestHeader};
 
 use super::request::{Request, Response, json, later, success};
 use crate::error::Error;
@@ -23,6 +23,16 @@ pub(super) fn get_message_history(request: Request<'_>) -> Response {
                 .is_ok()
     };
     later(message_history::get(request.admin(), request.header()?, group_list, may_see), json)
+}
+
+pub(super) fn find_key(request: Request<'_>) -> Response {
+    let (FindKeyRequestHeader { key }, context, requester) =
+        (request.header()?, Arc::clone(request.context()), request.requester());
+    let may_read = move |topic: &Topic| {
+        !context.access.is_enforced()
+            || requester.authorize_topic(&context, topic.as_str(), None, &[Action::Sub, Action::Get]).is_ok()
+    };
+    later(message_history::key_places::find(Arc::clone(request.context()), key, may_read), json)
 }
 
 pub(super) fn explain_lag(request: Request<'_>) -> Response {

@@ -105,6 +105,7 @@ pub(super) async fn execute(request: Request<'_>) -> Response {
         Code::GetTopicStatsInfo => monitor::get_topic_stats_info(request),
         Code::GetConsumeStats => monitor::get_consume_stats(request),
         Code::GetBrokerConsumeStats => monitor::get_broker_consume_stats(request),
+        Code::FindKey => explain::find_key(request),
         Code::GetMessageHistory => explain::get_message_history(request),
         Code::ExplainLag => explain::explain_lag(request),
         Code::ExplainAllLag => explain::explain_all_lag(request),

@@ -1,14 +1,15 @@
 //! Message queries, and reports on lag, connections and the state of the broker.
 
 use quorate_base::message::OffsetMessageId;
+use quorate_base::model::PhysicalOffset;
 use quorate_protocol::remoting::Command;
 use quorate_protocol::remoting::body::{DIAGNOSTICS, LAG_AGES, LIMIT_USAGE};
 use quorate_protocol::remoting::connection_check::CHECK_CONNECTIONS;
 use quorate_protocol::remoting::header::{
-    GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
+    BEFORE_POSITION, GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
     GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, LOCAL_ONLY,
     QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
-    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader, VIEWED_ID,
+    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader, UNINDEXED, VIEWED_ID,
     ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader, WAS_MIGRATED,
 };
 
@@ -26,10 +27,18 @@ pub(super) fn query_message(request: Request<'_>) -> Response {
     let header = request.header()?;
     let unique = request.command.ext_fields.get("_UNIQUE_KEY_QUERY") == Some("true");
     let is_local = request.command.ext_fields.get(LOCAL_ONLY) == Some("true");
-    later(query::by_key(request.admin(), header, unique, is_local), |(index, records)| {
+    let before = request
+        .command
+        .ext_fields
+        .get(BEFORE_POSITION)
+        .and_then(|text| text.parse().ok())
+        .map(PhysicalOffset);
+    let is_indexed = request.context().store().config().index;
+    later(query::by_key(request.admin(), header, unique, is_local, before), move |(index, records)| {
         if records.is_empty() {
             let error = Error::QueryNotFound("can not find message, maybe time range not correct".into());
-            return Command::from(error).with_header(&index);
+            let response = Command::from(error).with_header(&index);
+            return if is_indexed { response } else { response.with_field(UNINDEXED, "true") };
         }
         request::header(index).with_body(records)
     })
@@ -151,6 +160,9 @@ pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
     }
     if name == follower_reads::DELAYED_READS {
         return now(json(request.context().throttle.delays.recent()));
+    }
+    if name == follower_reads::REFUSALS {
+        return now(json(request.broker.stats.refusals.recent()));
     }
     let is_local = request.command.ext_fields.get(follower_reads::LOCAL_ONLY).is_some();
     later(lag::statistic(request.admin(), name, key, is_local), json)

@@ -37,6 +37,12 @@ pub(super) fn check(
         }
         Need::OnEach(names, actions) => check_each(context, requester, names(request), actions),
         Need::ListTopics => on(Resource::Topic("*"), &[List]),
+        Need::OnAnyTopic(actions) => {
+            let may_read = |name: &str| requester.authorize_topic(context, name, None, actions).is_ok();
+            let is_allowed =
+                context.metadata.topics().all().iter().any(|config| may_read(config.topic_name.as_str()));
+            if is_allowed { Ok(()) } else { on(Resource::Topic("*"), actions) }
+        }
         Need::ListGroups => on(Resource::Group("*"), &[List]),
         Need::QueueOffsets => on_topic(GET).or_else(|_| on_topic(SUB)),
         Need::Publish | Need::PublishReply => {

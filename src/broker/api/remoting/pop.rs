@@ -15,6 +15,8 @@ pub(crate) const ABANDON: &str = "quorateAbandon";
 /// Turns a batch acknowledgement into a check of the message at this offset. Only brokers send it. They leave the bit set
 /// empty, so a leader that ignores the field changes nothing.
 pub(crate) const CHECK_OFFSET: &str = "quorateCheckOffset";
+/// Tells in the response to such a check whether the message is acknowledged already.
+pub(crate) const IS_ACKED: &str = "quorateIsAcked";
 /// Marks a request that a broker forwards for a gRPC client.
 pub(crate) const REJECT_STALE: &str = "quorateRejectStale";
 /// Turns a pop into one of the lite topics of this client. Only brokers send it.
@@ -48,7 +50,9 @@ pub(super) fn ack(request: Request<'_>) -> Response {
 pub(super) fn batch_ack(request: Request<'_>) -> Response {
     let body = if request.command.body.is_empty() { Default::default() } else { request.command.json()? };
     if let Some(offset) = request.command.ext_fields.get(CHECK_OFFSET).and_then(|text| text.parse().ok()) {
-        return later(request.broker.pop.check_ack(body, offset)?, success);
+        return later(request.broker.pop.check_ack(body, offset)?, |is_acked| {
+            success(()).with_field(IS_ACKED, is_acked.to_string())
+        });
     }
     later(request.broker.pop.batch_ack(if_stale(&request), body)?, success)
 }

@@ -4,18 +4,39 @@ use std::time::Duration;
 
 use quorate_protocol::remoting::header::{ChangeInvisibleTimeResponseHeader, PopMessageResponseHeader};
 use quorate_protocol::remoting::{Answer, Command, RequestCode};
-use quorate_requests::{Misread, Served};
+use quorate_requests::{Kind, Misread, Served};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::produce;
+use super::request::Admitted;
+use super::{access, produce};
 use crate::error::Error;
 use crate::state::Broker;
+use crate::stats::Refused;
 
 /// Timeout for queue locks. After 1 s, clients close the connection on which their pulls are held.
 const LOCK_LIMIT: Duration = Duration::from_millis(800);
 
 pub(super) fn refused(broker: &Broker, served: Served, error: Error) -> Command {
     with_fields(broker, served, error.into())
+}
+
+/// Like [`refused`], and remembers the request of a producer or a consumer for the reports on lag.
+pub(super) fn rejected(
+    broker: &Broker,
+    Admitted { served, caller, command }: &Admitted,
+    error: Error,
+) -> Command {
+    // A console unregisters a client to test its credentials.
+    if served.row.kind != Kind::Tool && served.code != RequestCode::UnregisterClient {
+        let field = |name| command.ext_fields.get(name);
+        let topic = field("topic").or_else(|| field("b").filter(|_| served.row.is_produced()));
+        let (user, group) = (access::user(command), field("consumerGroup").or_else(|| field("group")));
+        broker.stats.refusals.note(
+            Refused { request: served.code.name(), user, group, topic, address: caller.address.ip() },
+            &error,
+        );
+    }
+    refused(broker, *served, error)
 }
 
 /// Adds the fields that clients read from every response, including errors. Java clients log each missing field.

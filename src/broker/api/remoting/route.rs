@@ -7,7 +7,7 @@ use quorate_requests::{Kind, ServedBy};
 use tokio::time::Instant;
 
 use super::at_leader::{at_leader, find_leader};
-use super::refusal::{delayed, refused, within_lock_limit};
+use super::refusal::{delayed, refused, rejected, within_lock_limit};
 use super::request::{Admitted, body_text};
 use super::{claimant, commits, handlers, requesters, stand_in};
 use crate::consume::offsets::commits::retries::Retry;
@@ -52,7 +52,7 @@ pub(super) async fn route(broker: &Arc<Broker>, connection: &Connection, mut req
                     async move { reply.await.unwrap_or_else(|error| refused(&broker, served, error)) },
                 )
             }
-            Err(error) => Answer::Now(refused(broker, served, error)),
+            Err(error) => Answer::Now(rejected(broker, &request, error)),
         },
     };
     if is_lock { within_lock_limit(answer) } else { delayed(answer, misread) }

@@ -10,6 +10,8 @@ use quorate_base::env::lock;
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 
 use super::commits::acknowledged::AcknowledgedWrites;
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// The resets that no consumer has received yet.
 #[derive(Debug, Default)]
@@ -19,6 +21,18 @@ pub(crate) struct Resets {
     count: AtomicUsize,
     /// Outlast the resets, and protect acknowledged commits too.
     pub(crate) writes: Arc<AcknowledgedWrites>,
+}
+
+impl Context {
+    /// Saves the offsets after an operator's change. Without Raft they are otherwise saved every few seconds, and a power failure
+    /// would undo it.
+    pub(crate) async fn save_offsets(&self) -> Result<(), Error> {
+        if self.is_in_group() {
+            return Ok(());
+        }
+        let replication = self.replication.clone();
+        blocking(move || Ok(replication.save_tables()?)).await
+    }
 }
 
 impl Resets {

@@ -15,7 +15,6 @@ use super::commits::Key;
 use crate::clients::registry::Clients;
 use crate::clients::subscriptions;
 use crate::context::Context;
-use crate::stats::Stats;
 
 /// Beyond this many ranges of one skip, a single unrecorded gap covers them.
 const SKIPPED_RANGES_MAX: usize = 8;
@@ -24,7 +23,6 @@ const SKIPPED_RANGES_MAX: usize = 8;
 pub(crate) struct Trails {
     pub(crate) context: Arc<Context>,
     pub(crate) clients: Arc<Clients>,
-    pub(crate) stats: Arc<Stats>,
 }
 
 impl Trails {
@@ -44,13 +42,12 @@ impl Trails {
         if before == Some(offset) || !is_kept(key) {
             return Ok(());
         }
-        self.stats.committed(group, topic, *id, offset);
         let (trail, from) = (offsets.trail(group, topic), before.unwrap_or(offset));
         let members = self.clients.consumers(group).filter(|_| !elsewhere.contains(&TrailFilter::Unrecorded));
         let steps = match members.and_then(|members| members.push_filter(topic)) {
             _ if offset < from => vec![TrailStep::Rewind { queue_id, to: offset.0, is_certain: false }],
-            Some(filter) => self.reading(&trail, key, from, (&filter, elsewhere)),
-            None if trail.has_open_gap(*id) => Vec::new(),
+            Some(filter) => self.reading(&trail, key, from..offset, (&filter, elsewhere)),
+            None if trail.open_gap(*id).is_some_and(|start| start <= from.0) => Vec::new(),
             None => vec![TrailStep::Gap { queue_id, offsets: from.0..OPEN_END, gap: Gap::Unrecorded }],
         };
         self.propose(permit, change(key, steps))
@@ -61,31 +58,31 @@ impl Trails {
         &self,
         permit: LeaderPermit,
         key: &Key,
-        from: QueueOffset,
+        offsets: Range<QueueOffset>,
         filter: &TrailFilter,
     ) -> Result<(), Error> {
         if !is_kept(key) {
             return Ok(());
         }
         let trail = self.context.metadata.offsets().trail(&key.0, &key.1);
-        self.propose(permit, change(key, self.reading(&trail, key, from, (filter, &[]))))
+        self.propose(permit, change(key, self.reading(&trail, key, offsets, (filter, &[]))))
     }
 
     pub(crate) fn propose(&self, permit: LeaderPermit, change: Option<MetadataCommand>) -> Result<(), Error> {
         change.map_or(Ok(()), |change| self.context.replication.change(permit, change).map(drop))
     }
 
-    /// Returns what a trail lacks to explain that a member with `filter` reads a queue from an offset.
+    /// Returns what a trail lacks to explain that a member with `filter` reads some offsets of a queue.
     fn reading(
         &self,
         trail: &Trail,
         key: &Key,
-        from: QueueOffset,
+        Range { start: from, end }: Range<QueueOffset>,
         (filter, elsewhere): (&TrailFilter, &[TrailFilter]),
     ) -> Vec<TrailStep> {
         let ((group, topic, id), context) = (key, &self.context);
         let mut steps = Vec::new();
-        if trail.has_open_gap(*id) {
+        if trail.open_gap(*id).is_some_and(|start| start <= end.0) {
             steps.push(TrailStep::Close { queue_id: id.0, at: from.0 });
         }
         if trail.has_filter_after(*id, from.0) {
@@ -120,21 +117,43 @@ pub(crate) fn declared(clients: &Clients, group: &Group, topic: &Topic) -> BTree
 
 /// Returns the change that precedes a group's first offset in a queue.
 pub(crate) fn starting(context: &Context, key: &Key, offset: QueueOffset) -> Option<MetadataCommand> {
-    moving(context, key, 0..offset.0, Gap::BeforeStart)
+    moving(context, key, 0, [(0..offset.0, Gap::BeforeStart)])
 }
 
 /// Returns the change that precedes an operator's reset.
+///
+/// After a rewind, an open gap marks how far the group had been. A later reset does not call the messages below it skipped.
 pub(crate) fn resetting(context: &Context, key: &Key, to: QueueOffset) -> Option<MetadataCommand> {
-    let from = context.metadata.offsets().get(&key.0, &key.1, key.2).unwrap_or_default();
-    moving(context, key, from.0..to.0, Gap::Skipped)
+    let (offsets, to) = (context.metadata.offsets(), to.0);
+    let from = offsets.get(&key.0, &key.1, key.2).unwrap_or_default().0;
+    let reached = offsets.trail(&key.0, &key.1).open_gap(key.2).unwrap_or(0).max(from);
+    let mark = if to < reached && is_kept(key) { reached..OPEN_END } else { 0..0 };
+    moving(
+        context,
+        key,
+        from.min(to),
+        [(from..to.min(reached), Gap::Unrecorded), (reached..to, Gap::Skipped), (mark, Gap::Unrecorded)],
+    )
 }
 
-fn moving(context: &Context, key: &Key, offsets: Range<u64>, gap: Gap) -> Option<MetadataCommand> {
-    let (queue_id, to) = (key.2.0, offsets.start.min(offsets.end));
-    let rewind = TrailStep::Rewind { queue_id, to, is_certain: true };
+/// Returns the change that precedes the skip of one message.
+pub(crate) fn skipping(context: &Context, key: &Key, offset: QueueOffset) -> Option<MetadataCommand> {
+    moving(context, key, offset.0, [(offset.0..offset.0 + 1, Gap::Skipped)])
+}
+
+/// Replaces the gaps from an offset on.
+fn moving<const N: usize>(
+    context: &Context,
+    key: &Key,
+    from: u64,
+    gaps: [(Range<u64>, Gap); N],
+) -> Option<MetadataCommand> {
+    let queue_id = key.2.0;
+    let gaps = gaps.into_iter().filter(|(offsets, _)| !offsets.is_empty());
+    let mut steps = vec![TrailStep::Rewind { queue_id, to: from, is_certain: true }];
+    steps.extend(gaps.map(|(offsets, gap)| TrailStep::Gap { queue_id, offsets, gap }));
     let is_exception =
-        !offsets.is_empty() || *context.metadata.offsets().trail(&key.0, &key.1) != Trail::default();
-    let mut steps = vec![rewind, TrailStep::Gap { queue_id, offsets, gap }];
+        steps.len() > 1 || *context.metadata.offsets().trail(&key.0, &key.1) != Trail::default();
     // A lite topic has a trail only from the first message that its group skips.
     if lite::split(&key.1).is_some() && is_exception {
         steps.insert(0, TrailStep::Close { queue_id, at: 0 });

@@ -47,7 +47,7 @@ pub(crate) use inspection::delivery::Delivery;
 pub(crate) use inspection::metrics::Unacked;
 pub(crate) use inspection::outstanding::PoppedOffsets;
 pub(crate) use queue_locks::Key;
-pub(crate) use receipt::{Handle, IfStale, normal_topic};
+pub(crate) use receipt::{Handle, IfStale, normal_topic, subscribed_topic};
 pub(crate) use receive::request::{Open, PopRequest, Select, Selection};
 pub(crate) use receive::response::{PopResult, PopStatus};
 pub(crate) use retries::{relocate, retry_topics};

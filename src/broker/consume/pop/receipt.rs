@@ -82,6 +82,11 @@ pub(crate) fn normal_topic(topic: &Topic, group: &Group) -> Topic {
     rest.and_then(|rest| rest.strip_prefix(['_', '+'])).map_or_else(|| topic.clone(), Topic::new)
 }
 
+/// Returns the topic that a consumer requests to receive the messages of a POP retry topic or of a lite topic.
+pub(crate) fn subscribed_topic(topic: &Topic, group: &Group) -> Topic {
+    lite::split(topic).map_or_else(|| normal_topic(topic, group), |(parent, _)| Topic::new(parent))
+}
+
 /// The result of a request whose handle no longer holds its message. Such a handle has no effect either way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfStale {

@@ -1,20 +1,23 @@
-//! Discards the popped messages and the retries of a topic that an operator skips.
+//! What an operator's skip does to POP: it discards the popped messages and the retries of a topic, or passes one message.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::model::{Group, QueueId, Topic};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_protocol::remoting::body::{Loss, LossCause, LostRange};
 use quorate_replication::LeaderPermit;
+use quorate_store::Draft;
 
 use super::in_flight::{Guarded, committed};
+use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
 use super::retries::retry_topics;
 use super::revival::records::Place;
 use super::revival::revive_queues::{Kind, ReviveQueue, look};
 use super::state::Pop;
 use crate::clients::registry::Clients;
+use crate::consume::numbers::{signed, unsigned};
 use crate::consume::offsets::trails;
 use crate::error::Error;
 
@@ -45,6 +48,69 @@ impl Pop {
             skip.lock(topic, *id).await?;
         }
         Ok(skip)
+    }
+
+    /// Locks a queue against pops, ordered acknowledgements and other skips. `requested` is the topic that its consumers request.
+    pub(crate) async fn lock_for_skip(&self, key: &Key, requested: &Topic) -> Result<Locked, Error> {
+        let busy = || {
+            Error::Unavailable(format!(
+                "group {} has a request in flight on topic {}; retry",
+                key.group, key.topic
+            ))
+        };
+        self.locks.lock(key, requested).await.ok_or_else(busy)
+    }
+
+    /// Moves a group past its first wanted message, and stores `letter` in the same entry. Returns whether the message was part of
+    /// an ordered delivery.
+    ///
+    /// The rest of that delivery stays with its consumer, which has the messages and would otherwise process them twice.
+    pub(crate) async fn skip_message(
+        &self,
+        (locked, permit): (Locked, LeaderPermit),
+        offset: QueueOffset,
+        letter: Option<Draft>,
+    ) -> Result<bool, Error> {
+        let (context, key) = (&self.context, locked.key().clone());
+        let (queue, orders) =
+            ((key.group.clone(), key.topic.clone(), key.queue_id), context.metadata.orders());
+        let held = orders
+            .get(&key.group, &key.topic, key.queue_id)
+            .filter(|held| order::unacked(held).next() == Some(signed(offset.0)));
+        let (next, rest) = match held.map(|held| order::acked(Some(&held), signed(offset.0), held.pop_time)) {
+            Some(Acked::Next(next, mut info)) => {
+                // The consumer has not tried the next message yet.
+                order::suspend(&mut info, next);
+                (QueueOffset(unsigned(next)), Some(info))
+            }
+            _ => (offset.plus(1), None),
+        };
+        let loss = letter.is_none().then(|| {
+            let range = LostRange { queue_id: key.queue_id.0, from: offset.0, to: offset.0 + 1 };
+            Loss::new(Some(key.group.clone()), key.topic.clone(), LossCause::Reset, [range])
+        });
+        let _write = self.resets.writes.begin(context, queue.clone());
+        self.trails.propose(permit, trails::skipping(context, &queue, offset))?;
+        let put =
+            key.put_order(rest.clone().filter(|rest| order::unacked(rest).next().is_some()), Some(next));
+        let locked = match letter {
+            Some(letter) => Guarded::new(
+                context,
+                permit,
+                locked,
+                committed(context.replication.append_with(permit, letter, put).await?),
+            ),
+            None => {
+                Guarded::new(context, permit, locked, context.replication.change(permit, put)?.committed())
+            }
+        };
+        let locked = locked.committed().await?;
+        if let Some(rest) = &rest {
+            self.wake_when_open(locked, rest);
+        }
+        context.record_losses(Vec::from_iter(loss)).await;
+        context.save_offsets().await?;
+        Ok(rest.is_some())
     }
 }
 

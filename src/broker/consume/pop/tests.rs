@@ -226,7 +226,7 @@ fn leader(context: &Arc<Context>) -> Arc<Pop> {
     let stats = Arc::new(Stats::new(context.clock.clone(), "c"));
     let holds = (Arc::new(PopHolds::one_for_a_message()), Arc::new(PopHolds::all_for_a_message()));
     let clients = Arc::new(Clients::new(context.clock.clone()));
-    let trails = Arc::new(Trails { context: Arc::clone(context), clients, stats: Arc::clone(&stats) });
+    let trails = Arc::new(Trails { context: Arc::clone(context), clients });
     let pop = Pop::new(
         Arc::new(Deferred::new(Arc::clone(context), stats)),
         Arc::<Resets>::default(),

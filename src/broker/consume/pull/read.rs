@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_base::message::Record;
 use quorate_store::{Read, ReadLimits, ReadStatus};
 
 use super::state::Pulls;
 use super::validation::Pull;
 use crate::consume::PAUSED_POLL;
 use crate::consume::cold::cold_distance;
+use crate::consume::pop::retry_topics;
 use crate::consume::rivals::{Rivals, is_left};
 use crate::context::Context;
 use crate::context::ha::Ha;
@@ -31,9 +33,9 @@ pub(super) struct Observed {
 }
 
 impl Pull {
-    /// Reads unless that would block on the disk, a quota applies or the consumer has rivals.
+    /// Reads unless that would block on the disk, a quota or a pause applies, or the consumer has rivals.
     pub(super) fn read_at_once(&self, pulls: &Pulls) -> Result<Option<Observed>, Error> {
-        if self.quota.is_some() || self.is_paused {
+        if self.quota.is_some() || self.is_paused || !self.paused_origins.is_empty() {
             return Ok(None);
         }
         let start = Start::now(pulls);
@@ -94,18 +96,35 @@ impl Pull {
         }
         let start = Start::now(pulls);
         let mut read = pulls.context.read(self.wanted(pulls), self.holder).await?;
-        let mut waits = false;
         if let Some(rivals) = self.rivals(pulls, &read) {
             // Boxed because the future is large and rarely needed.
             read = Box::pin(rivals.read(&pulls.context, self.wanted(pulls), self.holder)).await?;
-            waits = is_left(&read);
         }
+        self.stop_at_paused(&pulls.context, &mut read);
+        let waits = is_left(&read);
         let observed = start.observed(pulls, self.without_void(pulls, read));
         if waits {
             // The queue has messages, so no hold would last, and the consumer repeats its pull at once.
             Box::pin(tokio::time::sleep(PAUSED_POLL)).await;
         }
         Ok((self, observed))
+    }
+
+    /// Ends a read of the group's retries before the first one of a paused topic. That leaves the read as a rival's message would.
+    fn stop_at_paused(&self, context: &Context, read: &mut Read) {
+        let group = &self.group.group_name;
+        let is_held = |record: &Record<'_>| {
+            self.paused_origins.contains(&retry_topics::origin(record, group))
+                && !void_retries::is_void(context, group, record)
+        };
+        let records = read.records.iter().filter(|_| !self.paused_origins.is_empty()).enumerate();
+        let mut held = records
+            .filter_map(|(at, bytes)| Some((at, Record::decode(bytes).ok().filter(is_held)?.queue_offset)));
+        if let Some((at, next)) = held.next() {
+            read.records.truncate(at);
+            (read.next, read.status) =
+                (next, if next > self.offset { read.status } else { ReadStatus::OffsetOverflowOne });
+        }
     }
 
     /// Returns the rivals that may want a message which a read has passed.

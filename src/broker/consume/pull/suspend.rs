@@ -29,6 +29,19 @@ impl Pulls {
         if let Some(result) = self.if_reset(&pull, &observed.read) {
             return result.ready();
         }
+        let (read, group) = (&observed.read, &pull.group.group_name);
+        // A new leader learns from this what the consumer has, and so does a report on a queue whose messages a filter excludes.
+        if read.status != ReadStatus::Found
+            && (pull.offset..=read.max).contains(&read.next)
+            && self
+                .context
+                .metadata
+                .offsets()
+                .get(group, &pull.topic, pull.queue_id)
+                .is_some_and(|committed| committed < read.next)
+        {
+            self.stats.passed(group, &pull.topic, pull.queue_id, read.next);
+        }
         if !verdict(&observed, pull.offset).is_empty() || request.header.sys_flag & FLAG_SUSPEND == 0 {
             return self.respond(&pull, observed);
         }

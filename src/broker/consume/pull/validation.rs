@@ -68,6 +68,8 @@ pub(super) struct Pull {
     pub(super) selective: Option<Selective>,
     pub(super) topic_sys_flag: i32,
     pub(super) is_paused: bool,
+    /// For a pull of the group's retries: the paused topics, before whose first retry it stops.
+    pub(super) paused_origins: Vec<Topic>,
     /// The quotas that apply, and for how long the request may be held.
     pub(super) quota: Option<(Meter, Option<Duration>)>,
     pub(super) holder: Holder,
@@ -194,8 +196,11 @@ impl Pulls {
                     .into(),
             ));
         }
+        let (groups, name) = (self.context.metadata.groups(), &header.consumer_group);
+        let reads_retries = header.topic.is_retry() && header.topic == Topic::retry_of(name);
         Ok(Some(Pull {
-            is_paused: self.context.metadata.groups().is_paused(&header.consumer_group, &header.topic),
+            is_paused: groups.is_paused(name, &header.topic),
+            paused_origins: if reads_retries { groups.paused_topics(name) } else { Vec::new() },
             group,
             topic: header.topic.clone(),
             queue_id: QueueId(queue_id),

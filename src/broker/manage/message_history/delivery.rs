@@ -22,6 +22,7 @@ use crate::lite::binding;
 use crate::lite::binding::Binding;
 use crate::lite::lag;
 use crate::manage::admin::Admin;
+use crate::manage::lag_causes::client_queue;
 use crate::tombstones::{self, void_retries};
 
 /// A state and its reason.
@@ -63,7 +64,8 @@ impl View<'_> {
         });
         let originals = stored.iter().map(|record| self.in_queue(record)).chain(waiting);
         let verdict = match copies.split_last() {
-            None => originals.max(),
+            // A restored topic has the message again.
+            None => originals.max_by_key(|verdict| (verdict.0 != State::Expired, *verdict)),
             Some((last, earlier)) => {
                 // Earlier records count while they are still to be delivered, and originals also if they follow the last copy.
                 let is_later = |record: &Record<'_>| record.physical_offset > last.physical_offset;
@@ -75,8 +77,13 @@ impl View<'_> {
             }
         };
         let Some(verdict) = verdict else { return Ok(None) };
-        let attempts =
+        // A redelivery counts up as a failure does.
+        let is_letter = |record: &Record<'_>| Topic::new(record.topic).is_dlq();
+        let redeliveries =
+            copies.windows(2).filter(|pair| is_letter(&pair[0]) && !is_letter(&pair[1])).count();
+        let counted =
             stored.iter().copied().chain(&copies).map(|record| self.attempts(record)).max().unwrap_or(0);
+        let attempts = counted.saturating_sub_unsigned(redeliveries.try_into().unwrap_or(u32::MAX)).max(0);
         let (state, reason) = match verdict {
             _ if self.broadcasts() => {
                 (State::Unknown, "the group broadcasts, so each consumer keeps its own offsets")
@@ -87,7 +94,23 @@ impl View<'_> {
             (State::Waiting | State::InFlight, reason) if attempts > 0 => (State::Retrying, reason),
             _ => verdict,
         };
-        Ok(Some(GroupDelivery { group: self.group.clone(), state, attempts, reason: reason.into() }))
+        let has_local_retries =
+            state != State::Filtered && stored.iter().any(|record| self.retries_locally(record));
+        Ok(Some(GroupDelivery {
+            group: self.group.clone(),
+            state,
+            attempts,
+            has_local_retries,
+            reason: reason.into(),
+        }))
+    }
+
+    /// Returns whether the group is known to consume a record's queue in order. Push consumers then retry without the broker.
+    fn retries_locally(&self, record: &Record<'_>) -> bool {
+        let Admin { context, locks, .. } = self.admin;
+        let queue = client_queue(self.admin, &self.records.topic, QueueId(record.queue_id));
+        context.metadata.groups().get(self.group).is_some_and(|config| config.consume_message_orderly)
+            || locks.holder(context, self.group, &queue).is_some()
     }
 
     fn broadcasts(&self) -> bool {
@@ -146,7 +169,7 @@ impl View<'_> {
         if tombstones::voids(context, &place, copy) {
             return (State::Expired, "its retry or dead letter was deleted with that topic");
         } else if place.is_dlq() {
-            return (State::DeadLetter, "use mqadmin redeliverDeadLetters to deliver it again");
+            return (State::DeadLetter, "an operator can redeliver it");
         } else if self.is_deleted(copy) {
             return TOPIC_DELETED;
         }
@@ -286,6 +309,17 @@ impl View<'_> {
                 _ => (State::InFlight, "a consumer has pulled it, and has not committed its offset"),
             };
         }
+        let queue = (topic, QueueId(record.queue_id));
+        let has_started = self.admin.context.metadata.offsets().get(group, topic, queue.1).is_some();
+        if pulls
+            && has_started
+            && !stats.is_undelivered(group, queue, record.queue_offset, record.store_timestamp)
+        {
+            return (
+                State::Unknown,
+                "a consumer may have pulled it before the leader changed; the group's offset has not passed it",
+            );
+        }
         // A POP consumer receives its retries with the topic that it requests.
         self.undelivered(if *topic == Topic::retry_of(group) { topic } else { &self.records.topic })
     }
@@ -293,9 +327,14 @@ impl View<'_> {
     /// `requested` is the topic from which a consumer would receive the message.
     fn undelivered(&self, requested: &Topic) -> StateWithReason {
         let (Admin { context, clients, .. }, group) = (self.admin, self.group);
-        let reason = if context.metadata.groups().is_paused(group, requested) {
+        let reason = if [requested, &self.records.topic]
+            .iter()
+            .any(|topic| context.metadata.groups().is_paused(group, topic))
+        {
             "the group is paused"
-        } else if subscriptions::find(clients, group, &self.records.topic).is_none() {
+        } else if clients.consumers(group).is_none()
+            && subscriptions::find(clients, group, &self.records.topic).is_none()
+        {
             "no consumer is connected"
         } else {
             "no consumer has received it yet"

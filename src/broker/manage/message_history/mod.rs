@@ -4,12 +4,14 @@
 //! them into events, and `delivery.rs` into a state for each consumer group.
 
 mod delivery;
+pub(crate) mod key_places;
 mod records;
 mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_base::message::key;
 use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::body::{DeliveryState, MessageEventKind, MessageHistories, MessageHistory};
 use quorate_protocol::remoting::header::GetMessageHistoryRequestHeader;
@@ -37,7 +39,8 @@ pub(crate) async fn get(
     let groups = Vec::from_iter(all.iter().filter(|group| may_see(group)).cloned());
     pull_positions::refresh(&admin, groups.first().filter(|_| groups.len() == 1)).await;
     let mut messages = Vec::new();
-    for found in records::find(&admin, &header, &groups).await? {
+    let (all_found, has_more) = records::find(&admin, &header, &groups).await?;
+    for found in all_found {
         let mut history = observe(&admin, topic, &found, &groups).await?;
         if is_inferred(&history) {
             admin.context.replication.read_barrier().await?;
@@ -47,7 +50,7 @@ pub(crate) async fn get(
             messages.push(MessageHistory { hidden_groups: all.len() - groups.len(), ..history });
         }
     }
-    Ok(MessageHistories { messages })
+    Ok(MessageHistories { messages, has_more })
 }
 
 /// Returns whether a history rests on the absence of a record, which may have been appended during the observation.
@@ -93,7 +96,9 @@ async fn observe(
             groups.extend(view.row(&copies, pending)?);
         }
         events.sort_by_key(|event| event.at_ms.unwrap_or(i64::MAX));
-        Ok(MessageHistory { msg_id: records.id, events, groups, hidden_groups: 0 })
+        let tag =
+            records.own()?.first().and_then(|record| record.properties().get(key::TAGS)).map(str::to_owned);
+        Ok(MessageHistory { msg_id: records.id, topic: None, tag, events, groups, hidden_groups: 0 })
     })
     .await
 }

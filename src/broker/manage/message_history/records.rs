@@ -22,11 +22,11 @@ use crate::manage::query;
 /// A key reports its newest messages.
 const MESSAGES_MAX: usize = 16;
 /// The most records that one lookup in the index returns. The delayed retries of all groups share a key.
-const LOOKUP_MAX: usize = 4096;
+pub(super) const LOOKUP_MAX: usize = 4096;
 const RENAMED_MAX: usize = 64;
 /// How long the history of a tiered message searches for its copies. `mqadmin` waits for 5 s.
 const COPIES_WAIT: Duration = Duration::from_secs(2);
-const WAITING_IN: [&str; 4] = [TRANS_HALF, TRANS_CHECK_MAX, SCHEDULE, TIMER];
+pub(super) const WAITING_IN: [&str; 4] = [TRANS_HALF, TRANS_CHECK_MAX, SCHEDULE, TIMER];
 
 /// A message's ID, and the records that the index may lack.
 #[derive(Debug, Clone, Default)]
@@ -57,12 +57,20 @@ pub(in crate::manage) fn id_of(record: &Record<'_>) -> String {
     record.properties().get(key::UNIQ_KEY).map_or_else(by_position, str::to_owned)
 }
 
-/// Returns the messages that a request names. Without any, its key may still be the ID of retries or dead letters.
+pub(super) fn require_index(context: &Context) -> Result<(), Error> {
+    let reason = "the broker has messageIndexEnable=false, so it cannot search by a key or a unique ID; use an offset message ID";
+    context.store().config().index.then_some(()).ok_or_else(|| Error::IllegalOperation(reason.into()))
+}
+
+/// Returns the messages that a request names, and whether there are older ones. Without any, its key may still be the ID of retries or dead letters.
 pub(super) async fn find(
     admin: &Arc<Admin>,
     header: &GetMessageHistoryRequestHeader,
     groups: &[Group],
-) -> Result<Vec<Found>, Error> {
+) -> Result<(Vec<Found>, bool), Error> {
+    if header.position.is_none() {
+        require_index(&admin.context)?;
+    }
     let (context, GetMessageHistoryRequestHeader { topic, key, position }) =
         (Arc::clone(&admin.context), header.clone());
     let all = match position {
@@ -104,9 +112,13 @@ pub(super) async fn find(
         let copies = search.await.ok().and_then(Result::ok);
         found.iter_mut().for_each(|known| known.keep_tiered(copies.as_deref(), is_tiered));
     }
+    let has_more = found.len() > MESSAGES_MAX;
     found.truncate(MESSAGES_MAX);
     found.reverse();
-    Ok(if found.is_empty() { vec![Found { id: header.key.clone(), ..Found::default() }] } else { found })
+    Ok((
+        if found.is_empty() { vec![Found { id: header.key.clone(), ..Found::default() }] } else { found },
+        has_more,
+    ))
 }
 
 /// Returns the retries and dead letters with a key, from the log and the tier, with their IDs. Oldest first.
@@ -150,13 +162,13 @@ async fn by_key(admin: &Arc<Admin>, topic: &Topic, key: &str) -> Result<Vec<Byte
     let query = QueryMessageRequestHeader {
         topic: topic.clone(),
         key: key.into(),
-        max_num: i32::try_from(MESSAGES_MAX).unwrap_or(i32::MAX),
+        max_num: i32::try_from(MESSAGES_MAX + 1).unwrap_or(i32::MAX),
         begin_timestamp: 0,
         end_timestamp: i64::MAX,
         index_type: None,
         last_key: None,
     };
-    Ok(query::by_key(Arc::clone(admin), query, false, false).await?.1)
+    Ok(query::by_key(Arc::clone(admin), query, false, false, None).await?.1)
 }
 
 /// Returns the records of a topic and of the system topics that have a key, oldest first, and whether those are all.
@@ -172,7 +184,7 @@ fn in_all_forms(
 }
 
 /// Blocks on the disk.
-fn indexed(
+pub(super) fn indexed(
     context: &Context,
     topics: impl Iterator<Item = Topic>,
     key: &str,

@@ -89,7 +89,7 @@ pub(super) fn of_copies(
     group: &Group,
     copies: &[Bytes],
 ) -> Result<Vec<MessageEvent>, Error> {
-    let mut events = Vec::<MessageEvent>::new();
+    let (mut events, mut redeliveries) = (Vec::<MessageEvent>::new(), 0);
     for bytes in copies {
         let (record, last) = (decode(bytes)?, events.last());
         let kind = match last.map(|last| last.kind) {
@@ -98,7 +98,8 @@ pub(super) fn of_copies(
             Some(Kind::DeadLetter) => Kind::Redelivered,
             _ => Kind::RetryStored,
         };
-        let attempts = Some(record.reconsume_times);
+        redeliveries += i32::from(kind == Kind::Redelivered);
+        let attempts = Some(record.reconsume_times.saturating_sub(redeliveries).max(0));
         // A retry can be copied forward, or moved to the topic that the group reads.
         if kind == Kind::DeadLetter || last.is_none_or(|last| (last.kind, last.attempts) != (kind, attempts))
         {

@@ -78,6 +78,9 @@ pub struct GroupTotals {
     /// The group receives lite topics.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_lite: bool,
+    /// The topics that an operator has paused for it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<Topic>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

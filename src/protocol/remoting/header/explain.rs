@@ -13,6 +13,18 @@ pub struct GetMessageHistoryRequestHeader {
     pub position: Option<u64>,
 }
 
+/// FIND_KEY (30125).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindKeyRequestHeader {
+    /// A unique message ID, or a key.
+    pub key: String,
+}
+
+/// The ext field of QUERY_MESSAGE that limits the result to the messages before a CommitLog offset.
+pub const BEFORE_POSITION: &str = "beforePosition";
+/// The ext field by which a broker without a message index tells that it has not searched.
+pub const UNINDEXED: &str = "unindexed";
+
 /// EXPLAIN_LAG (30121), and EXPLAIN_ALL_LAG (30122) for all online groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -222,6 +222,8 @@ pub const GROUP_INCARNATION: &str = "groupIncarnation";
 pub const SUPERSEDED_INCARNATION: &str = "supersededIncarnation";
 /// An extra field of the response: why the name server ignored the registration. The code is SUCCESS, as in RocketMQ.
 pub const REGISTRATION_IGNORED: &str = "ignored";
+/// In GET_BROKER_CLUSTER_INFO: also list the remembered groups without a registered broker.
+pub const WITH_DOWN_GROUPS: &str = "withDownGroups";
 /// In a broker's requests to a name server: the secret by which the name server recognizes its store at any address.
 pub const STORE_KEY: &str = "storeKey";
 /// `true` beside [`STORE_KEY`] if the broker requires authentication.

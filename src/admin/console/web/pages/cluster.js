@@ -41,6 +41,11 @@ export function clusterPage({ signal, session }) {
     signal,
     intervalMs: 1000,
     load: () => get("cluster"),
+    whenDenied: () =>
+      empty(
+        t("Your account cannot see the cluster"),
+        t("Open a topic or a consumer group by its name, or search for messages."),
+      ),
     render({ groups, faults }) {
       if (previous) noteChanges(previous, groups);
       previous = groups;
@@ -64,14 +69,14 @@ export function clusterPage({ signal, session }) {
             t("{count} of {total}", { count: replicas.filter(isReachable).length, total: replicas.length }),
           ],
           [t("Sent (msg/s)"), rate(sent)],
-          [t("Consumed (msg/s)"), rate(consumed)],
+          [t("Delivered (msg/s)"), rate(consumed)],
         ]),
         ...(faults ? [faultsCard(faults)] : []),
         ...groups.map(groupCard),
         h(
           "div",
           { class: "columns" },
-          chart(t("Throughput (msg/s)"), [t("Sent"), t("Consumed")], record("cluster", [sent, consumed])),
+          chart(t("Throughput (msg/s)"), [t("Sent"), t("Delivered")], record("cluster", [sent, consumed])),
           eventsCard(),
         ),
       ];
@@ -98,6 +103,7 @@ function isReachable(replica) {
 
 /** @param {BrokerGroup} group */
 function health(group) {
+  if (group.replicas.length === 0) return badge(t("Down"), "bad");
   if (group.leader === null) return badge(group.isRaft ? t("No leader") : t("No master"), "bad");
   const isComplete = group.replicas.every((replica) => isReachable(replica) && replica.role !== "OUTSIDE");
   return isComplete ? badge(t("Healthy"), "good") : badge(t("Degraded"), "warn");

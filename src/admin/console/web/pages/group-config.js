@@ -132,10 +132,19 @@ export function resetOffsets(group, topics, done) {
     fill(preview, h("p", { class: "muted" }, t("Counting messages…")));
     const result = await get("group/reset-preview", request()).then(
       ({ skipped, repeated }) =>
-        tiles([
-          [t("Messages skipped"), count(skipped)],
-          [t("Messages repeated"), count(repeated)],
-        ]),
+        h(
+          "div",
+          { class: "stack" },
+          tiles([
+            [t("Messages skipped"), count(skipped)],
+            [t("Messages repeated"), count(repeated)],
+          ]),
+          h(
+            "p",
+            { class: "muted" },
+            t("The counts include the messages that a filter of the group excludes."),
+          ),
+        ),
       (error) => h("div", { class: "notice warn" }, t("No preview: {reason}", { reason: describe(error) })),
     );
     if (current === latest) fill(preview, result);

@@ -3,7 +3,7 @@
 import { get, post } from "../api.js";
 import { confirmAction } from "../dialog.js";
 import { badge, card, field, h, href, link, rowActions, select } from "../dom.js";
-import { count, names } from "../format.js";
+import { count, names, UNKNOWN } from "../format.js";
 import { t } from "../i18n.js";
 import { contentColumns } from "../message-view.js";
 import { panel } from "../panel.js";
@@ -14,6 +14,8 @@ import { table } from "../table.js";
 /** @type {Record<string, [string, import("../dom.js").Tone]>} */
 const CAUSES = {
   BLOCKED: [t("Blocked"), "bad"],
+  STALLED: [t("Stalled"), "bad"],
+  REFUSED: [t("Rejected"), "bad"],
   STALE_LOCK: [t("Stale lock"), "warn"],
   DIFFERING_SUBSCRIPTIONS: [t("Differing subscriptions"), "bad"],
   UNREAD: [t("Not read"), "bad"],
@@ -22,6 +24,8 @@ const CAUSES = {
   THROTTLED: [t("Throttled"), "warn"],
   RETRYING: [t("Retrying"), "plain"],
   SLOW: [t("Too slow"), "warn"],
+  UNKNOWN: [t("Unknown"), "plain"],
+  FILTERED: [t("Filtered"), "plain"],
 };
 
 /**
@@ -34,10 +38,17 @@ export function lagPanel(name, signal) {
     intervalMs: 2000,
     load: () => get("group/lag", { name }),
     /** @returns {import("../dom.js").Child[]} */
-    render({ queues, filters }) {
+    render({ queues, filters, refusals, broadcasts }) {
       const explained = queues.filter((queue) => queue.cause !== "RECENT");
       return [
         explained.length > 0 && causesCard(explained, causes.refresh),
+        broadcasts &&
+          h(
+            "div",
+            { class: "notice" },
+            t("The consumers broadcast and keep their own offsets, so their lag is unknown."),
+          ),
+        refusals.length > 0 && refusalsCard(refusals),
         filters.length > 0 && filtersCard(filters),
       ];
     },
@@ -59,9 +70,19 @@ function causesCard(queues, done) {
         [t("Skip"), () => skip(queue, false, done)],
       ],
     );
-  const message = (/** @type {QueueLag} */ { topic, blocking }) =>
-    blocking &&
-    h("a", { href: href("messages", { topic, id: blocking.offsetMsgId }) }, t("Show the message"));
+  const message = (/** @type {QueueLag} */ { topic, subscribedTopic, blocking, suspects }) => {
+    const id = (blocking ?? suspects)?.offsetMsgId;
+    return (
+      id &&
+      h(
+        "a",
+        { href: href("messages", { topic: storedIn(topic, subscribedTopic), id }) },
+        t("Show the message"),
+      )
+    );
+  };
+  const cause = (/** @type {QueueLag} */ queue) =>
+    queue.isWatching ? badge(t("Watching…")) : badge(...(CAUSES[queue.cause] ?? [queue.cause, "plain"]));
   return card(
     t("Why it lags"),
     table(queues, [
@@ -69,9 +90,33 @@ function causesCard(queues, done) {
       { title: t("Broker group"), class: "nowrap", cell: (queue) => queue.brokerName },
       { title: t("Queue"), class: "number", cell: (queue) => String(queue.queueId) },
       { title: t("Lag"), class: "number", cell: (queue) => count(queue.lag) },
-      { title: t("Cause"), cell: (queue) => badge(...(CAUSES[queue.cause] ?? [queue.cause, "plain"])) },
+      { title: t("Cause"), cell: cause },
       { title: t("Reason"), cell: (queue) => h("span", {}, queue.reason, " ", message(queue)) },
       { title: t("Actions"), class: "number", cell: actions },
+    ]),
+  );
+}
+
+/**
+ * A message of a lite topic is stored in its parent.
+ * @param {string} topic
+ * @param {string | null} subscribed
+ */
+function storedIn(topic, subscribed) {
+  return topic.startsWith("%LMQ%") ? (subscribed ?? topic) : topic;
+}
+
+/** @param {import("../types").Refusal[]} refusals */
+function refusalsCard(refusals) {
+  return card(
+    t("Recently rejected requests"),
+    table(refusals, [
+      { title: t("Request"), class: "mono nowrap", cell: ({ request }) => request },
+      { title: t("User"), cell: ({ user }) => user ?? UNKNOWN },
+      { title: t("Topic"), cell: ({ topic }) => topic ?? UNKNOWN },
+      { title: t("Address"), class: "mono nowrap", cell: ({ address }) => address },
+      { title: t("Reason"), cell: ({ reason }) => reason },
+      { title: t("Times"), class: "number", cell: (refusal) => count(refusal.count) },
     ]),
   );
 }
@@ -94,18 +139,19 @@ function filtersCard(filters) {
  * @param {boolean} deadLetter
  * @param {() => void} done
  */
-function skip({ group, topic, brokerName, queueId, blocking }, deadLetter, done) {
+function skip({ group, topic, subscribedTopic, brokerName, queueId, blocking }, deadLetter, done) {
   const preview = panel({
     signal: new AbortController().signal,
-    load: () => get("messages", { topic, id: blocking?.offsetMsgId }),
+    load: () => get("messages", { topic: storedIn(topic, subscribedTopic), id: blocking?.offsetMsgId }),
     render: ({ items }) => [table(items, [...contentColumns].reverse())],
   });
   const effect = deadLetter
     ? t("The group continues after this message, which you can redeliver later.")
     : t("The group continues after this message, and never receives it again.");
+  const restart = blocking?.needsRestart ? t("Then restart its consumer, which keeps working on it.") : "";
   confirmAction({
     title: deadLetter ? t("Make dead letter") : t("Skip"),
-    effect: `${effect} ${t("Later messages of the queue can be repeated.")}`,
+    effect: `${effect} ${t("Later messages of the queue can be repeated.")} ${restart}`,
     fields: [preview.element],
     confirm: deadLetter ? t("Make dead letter") : t("Skip"),
     isDisruptive: true,
@@ -132,15 +178,21 @@ export function pauseOrResume(group, topics, done) {
   ]);
   confirmAction({
     title: t("Pause or resume"),
-    effect: t("Consumers receive no messages of a paused topic, and no errors. Their other topics continue."),
+    effect: t(
+      "Consumers receive no messages and no retries of a paused topic, and no errors. Retries of other topics can wait behind those.",
+    ),
     fields: [field(t("Topic"), topic), field(t("Action"), action)],
     confirm: t("Apply"),
     async run() {
       const paused = action.value === "pause";
-      await post("group/pause", { group, topic: topic.value, paused }).finally(done);
-      return paused
-        ? t("Paused {topic}", { topic: topic.value })
-        : t("Resumed {topic}", { topic: topic.value });
+      const { fetched } = await post("group/pause", { group, topic: topic.value, paused }).finally(done);
+      const values = { topic: topic.value, count: count(fetched) };
+      if (!paused) return t("Resumed {topic}", values);
+      if (fetched === null)
+        return t("Paused {topic}. Consumers still process what they have fetched.", values);
+      return fetched > 0
+        ? t("Paused {topic}. Consumers still process {count} fetched messages.", values)
+        : t("Paused {topic}", values);
     },
   });
 }

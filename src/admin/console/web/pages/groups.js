@@ -3,7 +3,7 @@
 import { describe, get } from "../api.js";
 import { chart, record } from "../chart.js";
 import { badge, button, card, empty, h, href, link, pageHeader, tiles } from "../dom.js";
-import { count, dateTime, duration, names, rate, UNKNOWN } from "../format.js";
+import { count, dateTime, duration, names, partialCount, rate, UNKNOWN } from "../format.js";
 import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { panel } from "../panel.js";
@@ -31,9 +31,25 @@ export function groupsPage(visit) {
     sort: "lag",
     detail: { page: "group", label: t("Open a group by name") },
     columns: [
-      { title: t("Group"), sort: "name", cell: (group) => link("group", group.name) },
+      {
+        title: t("Group"),
+        sort: "name",
+        cell: ({ name, paused }) =>
+          h(
+            "span",
+            { title: paused.join(", ") },
+            link("group", name),
+            " ",
+            paused.length > 0 && badge(t("Paused"), "warn"),
+          ),
+      },
       { title: t("Topics"), cell: (group) => names(group.topics) },
-      { title: t("Lag"), class: "number", sort: "lag", cell: (group) => count(group.lag) },
+      {
+        title: t("Lag"),
+        class: "number",
+        sort: "lag",
+        cell: (group) => partialCount(group.lag, group.isPartial),
+      },
       { title: t("Age of lag"), class: "number", sort: "lagAgeMs", cell: lagAge },
       {
         title: t("Clients"),
@@ -41,7 +57,7 @@ export function groupsPage(visit) {
         cell: ({ clients, lag }) => (clients === 0 && lag > 0 ? badge(t("Offline"), "bad") : count(clients)),
       },
       {
-        title: t("Consumed (msg/s)"),
+        title: t("Delivered (msg/s)"),
         class: "number",
         sort: "consumeRate",
         cell: (group) => rate(group.consumeRate),
@@ -106,9 +122,9 @@ export function groupPage({ parameters, signal }) {
       const connected = readers.filter((reader) => clients.some((client) => client.id === reader.id));
       return [
         tiles([
-          [t("Lag"), count(lag)],
+          [t("Lag"), partialCount(lag, group.isPartial)],
           [t("Age of lag"), lagAge(group)],
-          [t("Consumed (msg/s)"), rate(consumeRate)],
+          [t("Delivered (msg/s)"), rate(consumeRate)],
           [t("Connected clients"), count(clients.length)],
           [t("Queues"), count(queues.length)],
         ]),

@@ -4,7 +4,7 @@ import { get, post } from "../api.js";
 import { confirmAction } from "../dialog.js";
 import { button, card, empty, field, fill, h, href, pageHeader, select } from "../dom.js";
 import { count, dateTime } from "../format.js";
-import { historyPanel } from "../history-view.js";
+import { historyPanel, nothingFound } from "../history-view.js";
 import { t } from "../i18n.js";
 import { Cursors, contentColumns, storedColumn } from "../message-view.js";
 import { panel } from "../panel.js";
@@ -21,7 +21,6 @@ export function messagesPage({ parameters, signal }) {
     return h("input", { type: "datetime-local", step: 1, value });
   };
   const topic = h("input", {
-    required: true,
     list: "topic-names",
     spellcheck: "false",
     value: parameters.get("topic") ?? "",
@@ -41,11 +40,13 @@ export function messagesPage({ parameters, signal }) {
   const contains = h("input", { value: parameters.get("contains") ?? "" });
   const sql = h("input", {
     spellcheck: "false",
-    placeholder: "region = 'eu' AND amount > 100",
+    placeholder: "region = 'eu' AND amount > 100.0",
     value: parameters.get("sql") ?? "",
   });
   const criteria = h("div", { class: "contents" });
   function showCriteria() {
+    topic.required = mode.value === "time";
+    topic.placeholder = topic.required ? "" : t("All topics");
     const range = [field(t("From"), from), field(t("Before"), to)];
     const filters = [
       field(t("Tag"), tag),
@@ -81,7 +82,11 @@ export function messagesPage({ parameters, signal }) {
     history.replaceState(null, "", href("messages", query));
     searching.abort();
     searching = new AbortController();
-    fill(results, searchResults(query, AbortSignal.any([signal, searching.signal])));
+    const stopped = AbortSignal.any([signal, searching.signal]);
+    fill(
+      results,
+      query.topic ? searchResults(query, stopped) : historyPanel("", query.id || query.key, stopped),
+    );
   }
   const form = h(
     "form",
@@ -96,7 +101,7 @@ export function messagesPage({ parameters, signal }) {
     event.preventDefault();
     search();
   });
-  if (topic.value) search();
+  if (topic.value || key.value || id.value) search();
 
   const send = button(t("Send message"), () =>
     sendMessage(topic.value.trim(), (name) => name === topic.value.trim() && !signal.aborted && search()),
@@ -138,11 +143,7 @@ function searchResults(query, signal) {
       // A message that was rolled back, recalled or purged has only a history.
       const key = query.id || (page.items.length === 0 && !pending && query.key);
       const history = key ? historyPanel(String(query.topic), String(key), signal) : null;
-      if (page.items.length === 0)
-        return [
-          pending ?? empty(t("No messages found"), t("Check the topic and the search criteria.")),
-          history,
-        ];
+      if (page.items.length === 0) return [pending ?? nothingFound(page), history];
       const rows = table(page.items, [
         storedColumn,
         ...contentColumns,

@@ -1,7 +1,7 @@
 // The configuration of a topic, and the dialogs that create, change and delete one.
 
-import { post } from "../api.js";
-import { confirmAction } from "../dialog.js";
+import { describe, get, post } from "../api.js";
+import { confirmAction, toast } from "../dialog.js";
 import { card, field, h, href, select } from "../dom.js";
 import { checkbox, clusterField, confirmationField, settingField } from "../form.js";
 import { count, names, UNKNOWN } from "../format.js";
@@ -9,8 +9,6 @@ import { t } from "../i18n.js";
 import { table } from "../table.js";
 
 /** @typedef {import("../types").TopicConfig} TopicConfig */
-
-const QUEUES = { min: 1, max: 1024 };
 
 /** By the read (4) and write (2) bits of `perm`. @type {Record<number, string>} */
 export const ACCESS = { 0: t("No access"), 2: t("Write only"), 4: t("Read only"), 6: t("Read and write") };
@@ -50,11 +48,24 @@ export function configCard(configs) {
   );
 }
 
+/** Returns what the cluster accepts, or nothing after a failure, which it reports. */
+function choices() {
+  return get("topic/choices").then(
+    ({ messageTypes, queuesMax }) => ({
+      types: messageTypes.map((type) => /** @type {[string, string]} */ ([type, typeName(type) ?? type])),
+      queues: { min: 1, max: queuesMax },
+    }),
+    (error) => toast(describe(error)),
+  );
+}
+
 /** @param {() => void} done */
-export function createTopic(done) {
+export async function createTopic(done) {
+  const offered = await choices();
+  if (!offered) return;
   const name = h("input", { required: true, maxlength: 127, spellcheck: "false" });
-  const type = select(Object.entries(TYPES));
-  const queues = h("input", { required: true, type: "number", ...QUEUES, value: 8 });
+  const type = select(offered.types);
+  const queues = h("input", { required: true, type: "number", ...offered.queues, value: 8 });
   const cluster = clusterField();
   confirmAction({
     title: t("Create topic"),
@@ -85,9 +96,16 @@ export function createTopic(done) {
  * @param {TopicConfig[]} configs
  * @param {() => void} done
  */
-export function configureTopic(name, configs, done) {
+export async function configureTopic(name, configs, done) {
+  const offered = await choices();
+  if (!offered) return;
   const types = configs.map((config) => config.messageType ?? "NORMAL");
-  const type = settingField(t("Message type"), types, Object.entries(TYPES));
+  // The parent of lite topics keeps its type.
+  const type = settingField(
+    t("Message type"),
+    types,
+    types.includes("LITE") ? [["LITE", t("Lite")]] : offered.types,
+  );
   const perm = settingField(
     t("Access"),
     configs.map((config) => config.perm & 6),
@@ -96,18 +114,18 @@ export function configureTopic(name, configs, done) {
   const writes = settingField(
     t("Write queues"),
     configs.map((config) => config.writeQueues),
-    QUEUES,
+    offered.queues,
   );
   const reads = settingField(
     t("Read queues"),
     configs.map((config) => config.readQueues),
-    QUEUES,
+    offered.queues,
   );
   const reorder = checkbox(t("Allow new messages of an ordered topic to overtake older ones"));
   reorder.element.hidden = true;
   writes.control.addEventListener("input", () => {
     reorder.element.hidden = writes.change() === undefined;
-    reorder.input.required = types.includes("FIFO") && !reorder.element.hidden;
+    reorder.input.required = (types.includes("FIFO") || types.includes("LITE")) && !reorder.element.hidden;
   });
   const cluster = clusterField(configs[0]?.cluster);
   confirmAction({

@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { chart, record, sparkline } from "../chart.js";
 import { badge, button, card, empty, h, href, link, pageHeader, tiles } from "../dom.js";
-import { bytes, count, dateTime, names, rate, sum } from "../format.js";
+import { bytes, count, dateTime, names, partialCount, rate, sum } from "../format.js";
 import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { panel } from "../panel.js";
@@ -67,7 +67,7 @@ export function topicPage({ parameters, signal }) {
       ]);
       return { ...topic, config };
     },
-    render({ sendRate, size, queues, groups, config }) {
+    render({ sendRate, size, queues, groups, config, isPartial }) {
       configs = config?.configs ?? [];
       configure.disabled = configs.length === 0;
       lite.hidden = configs.every((config) => config.messageType !== "LITE");
@@ -79,15 +79,24 @@ export function topicPage({ parameters, signal }) {
       if (size?.tieredBytes) sizes.push([t("Tiered size"), bytes(size.tieredBytes)]);
       return [
         tiles([
-          [t("Stored messages"), count(sum(queues.map((queue) => queue.maxOffset - queue.minOffset)))],
+          [
+            t("Stored messages"),
+            partialCount(sum(queues.map((queue) => queue.maxOffset - queue.minOffset)), isPartial),
+          ],
           ...sizes,
           [t("Queues"), count(queues.length)],
           [t("Consumer groups"), count(groups.length)],
-          [t("Total lag"), count(sum(groups.map((group) => group.lag)))],
+          [
+            t("Total lag"),
+            partialCount(
+              sum(groups.map((group) => group.lag)),
+              isPartial || groups.some((group) => group.lag === null),
+            ),
+          ],
         ]),
         chart(
           t("Throughput (msg/s)"),
-          [t("Sent"), t("Consumed")],
+          [t("Sent"), t("Delivered")],
           record(`topic ${name}`, [sendRate, consumeRate]),
         ),
         card(
@@ -97,7 +106,7 @@ export function topicPage({ parameters, signal }) {
             : table(groups, [
                 { title: t("Group"), cell: (group) => link("group", group.name) },
                 { title: t("Lag"), class: "number", cell: (group) => count(group.lag) },
-                { title: t("Consumed (msg/s)"), class: "number", cell: (group) => rate(group.consumeRate) },
+                { title: t("Delivered (msg/s)"), class: "number", cell: (group) => rate(group.consumeRate) },
               ]),
         ),
         configs.length > 0 && configCard(configs),

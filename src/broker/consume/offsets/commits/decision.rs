@@ -3,7 +3,7 @@
 //! The replica that a consumer reaches rejects an offset of another log (`cursors.rs`). At the leader, every commit passes
 //! [`ConsumerOffsets::submit`], whether a request, a pull or a follower's buffer has brought it. It does not count if:
 //!
-//! 1. the consumer has not yet received an operator's reset;
+//! 1. the consumer has not yet received an operator's reset, or it would undo a skip with messages that it had prefetched;
 //! 2. it is beyond the end of the queue;
 //! 3. a follower has buffered it, and a write was acknowledged since (`acknowledged.rs`);
 //! 4. it would undo a commit that was unknown on its arrival (`pending.rs`). `retries.rs` decides whether it may try again.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_metadata::MetadataCommand;
-use quorate_metadata::trail::TrailFilter;
+use quorate_metadata::trail::{Gap, TrailFilter};
 use quorate_protocol::remoting::header::UpdateConsumerOffsetRequestHeader;
 use quorate_replication::{LeaderPermit, Role};
 use tracing::debug;
@@ -62,7 +62,7 @@ impl ConsumerOffsets {
     ) -> Result<Outcome<Commit>, Error> {
         let (context, (group, topic, queue_id)) = (&self.context, key);
         let (offsets, writes) = (context.metadata.offsets(), &self.resets.writes);
-        if self.resets.is_pending(topic, group, *queue_id) {
+        if self.resets.is_pending(topic, group, *queue_id) || self.undoes_skip(key, offset, source) {
             return Ok(Commit::IgnoredAfterReset.into());
         }
         if self.is_beyond_end(key, offset) {
@@ -224,6 +224,20 @@ impl ConsumerOffsets {
                 self.commits.flushed(&key, (offset, arrival));
             }
         }
+    }
+
+    /// Returns whether a member moves its group back from the offset to which an operator has skipped. A tool may do that, and so
+    /// must a member if resets go through the clients.
+    fn undoes_skip(&self, (group, topic, queue_id): &Key, offset: QueueOffset, source: &Source<'_>) -> bool {
+        let offsets = self.context.metadata.offsets();
+        // A client that reconnects or shuts down commits without being a member, but unlike a tool it does not wait.
+        let is_tool = source.is_awaited && source.filters.contains(&TrailFilter::Unrecorded);
+        offsets.get(group, topic, *queue_id).is_some_and(|committed| {
+            offset < committed
+                && !is_tool
+                && self.context.config().use_server_side_reset_offset
+                && offsets.trail(group, topic).gap_at(*queue_id, committed.0 - 1) == Some(Gap::Skipped)
+        })
     }
 
     /// Such an offset would skip the next messages. System groups also use offsets for other purposes than consuming.

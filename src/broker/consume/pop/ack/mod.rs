@@ -25,7 +25,7 @@ use super::in_flight::{Guarded, committed};
 use super::light_queues::keeps_finished_order;
 use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
-use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, read_flag};
+use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, read_flag, subscribed_topic};
 use super::receive::validation::Most;
 use super::revival::records::{CheckPoint, Identity, MESSAGES_MAX, Place};
 use super::revival::revive_queues::{Kind, Running};
@@ -106,17 +106,26 @@ impl Pop {
         })
     }
 
-    /// Returns the result that an acknowledgement of one message of a delivery would have, and changes nothing.
+    /// Fails as an acknowledgement of one message of a delivery would, and changes nothing. Returns whether it is acknowledged already.
     pub(crate) fn check_ack(
         self: &Arc<Self>,
         body: BatchAckMessageRequestBody,
         offset: i64,
-    ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+    ) -> Result<impl Future<Output = Result<bool, Error>> + use<>, Error> {
         let delivery = body.acks.into_iter().next();
         let delivery = delivery.ok_or_else(|| Error::NoMessage("the request names no delivery".into()))?;
         let delivery = self.read_batch(BatchAck { bit_set: String::new(), ..delivery })?;
         let (pop, acked) = (Arc::clone(self), Acknowledged { offsets: vec![offset], ..delivery });
-        Ok(async move { pop.acknowledge(&acked, Mode::Check).await })
+        Ok(async move {
+            pop.acknowledge(&acked, Mode::Check).await?;
+            let Acknowledged { identity, revive_qid, .. } = &acked;
+            if *revive_qid != ORDER_REVIVE_QID {
+                let (revive, _) = pop.revive_queue(*revive_qid).await?;
+                return Ok(pop.consumed(&revive.topic_name, identity).await?.contains(&offset));
+            }
+            let (locked, _, held) = pop.lock_in_order(identity).await?;
+            Ok(pop.standing((&locked, held.as_ref()), offset, identity.pop_time) == Standing::Consumed)
+        })
     }
 
     fn read_batch(&self, ack: BatchAck) -> Result<Acknowledged, Error> {
@@ -144,6 +153,10 @@ impl Pop {
         let Acknowledged { identity, offsets, invisible_time, revive_qid } = acked;
         if let Some(excess) = offsets.get(MESSAGES_MAX) {
             return Err(stale(identity, *excess));
+        }
+        if mode != Mode::Check {
+            let Identity { topic, group, .. } = identity;
+            self.stats.acked(group, &subscribed_topic(topic, group));
         }
         if *revive_qid == ORDER_REVIVE_QID {
             return self.acknowledge_in_order(acked, mode).await;

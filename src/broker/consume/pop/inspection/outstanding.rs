@@ -18,7 +18,6 @@ pub(crate) type PoppedOffsets = BTreeMap<(Topic, QueueId), BTreeSet<u64>>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HeldInOrder {
     pub(crate) attempts: i32,
-    pub(crate) delivered_ms: i64,
 }
 
 impl Pop {
@@ -51,8 +50,6 @@ impl Pop {
             return None;
         }
         let attempts = order::attempts(&info, signed(offset)).unwrap_or(0);
-        order::unacked(&info)
-            .any(|held| held == signed(offset))
-            .then_some(HeldInOrder { attempts, delivered_ms: info.pop_time })
+        order::unacked(&info).any(|held| held == signed(offset)).then_some(HeldInOrder { attempts })
     }
 }

@@ -191,7 +191,7 @@ impl Pop {
             self.trails.popping(
                 scan.permit,
                 &(group.clone(), key.topic.clone(), queue_id),
-                start,
+                start..read.next,
                 &request.recorded_filter,
             )?;
         }

@@ -1,0 +1,55 @@
+"""Submits every choice that the console's forms offer."""
+
+from collections.abc import Callable
+
+from playwright.sync_api import expect
+from test_tasks import TaskTest
+
+
+class Choices(TaskTest):
+    def submit_each(self, opener: str, confirm: str, prepare: Callable[[int], None] = lambda _: None) -> int:
+        """Submits a dialog once for each option of each of its lists, and returns how often that was."""
+        dialog, count = self.page.get_by_role("dialog"), 0
+        self.click(opener)
+        expect(dialog.locator("select:visible").first).to_be_visible()
+        options = [select.locator("option").count() for select in dialog.locator("select:visible").all()]
+        self.page.keyboard.press("Escape")
+        for list_index, option in [(list_index, option) for list_index, total in enumerate(options) for option in range(total)]:
+            self.click(opener)
+            dialog.locator("select:visible").nth(list_index).select_option(index=option)
+            prepare(count)
+            self.confirm(confirm)
+            count += 1
+        return count
+
+    def name(self, prefix: str) -> Callable[[int], None]:
+        return lambda number: self.fill("Name", f"{prefix}-{number}")
+
+    def test_the_forms_of_topics(self) -> None:
+        self.open("topics")
+        self.assertGreaterEqual(self.submit_each("Create topic", "Create", self.name("topic")), 6)
+        self.open("topic?name=topic-0")
+        self.assertGreaterEqual(self.submit_each("Configure", "Save"), 10)
+
+    def test_the_forms_of_groups(self) -> None:
+        self.open("groups")
+        self.submit_each("Create consumer group", "Create", self.name("group"))
+        self.cluster.create_topics(["read"], 1)
+        self.cluster.commit("reader", "read", 0)
+        self.open("group?name=reader")
+        self.submit_each("Pause or resume", "Apply")
+        self.submit_each("Reset offsets", "Reset", self.set_time)
+        self.submit_each("Configure", "Save")
+
+    def set_time(self, _: int) -> None:
+        for field in self.page.locator("dialog input[type=datetime-local]:visible").all():
+            field.fill("2020-01-01T00:00")
+
+
+class WithLiteTopics(Choices):
+    up_arguments = ("--replicas", "1", "enableLmq=true", "enableMultiDispatch=true")
+    test_the_forms_of_groups = None
+
+    def test_the_forms_of_topics(self) -> None:
+        self.open("topics")
+        self.assertEqual(self.submit_each("Create topic", "Create", self.name("topic")), 7)
