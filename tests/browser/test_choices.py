@@ -1,12 +1,13 @@
 """Submits every choice that the console's forms offer."""
 
+import re
 from collections.abc import Callable
 
 from playwright.sync_api import expect
 from test_tasks import TaskTest
 
 
-class Choices(TaskTest):
+class ChoiceTest(TaskTest):
     def submit_each(self, opener: str, confirm: str, prepare: Callable[[int], None] = lambda _: None) -> int:
         """Submits a dialog once for each option of each of its lists, and returns how often that was."""
         dialog, count = self.page.get_by_role("dialog"), 0
@@ -25,6 +26,8 @@ class Choices(TaskTest):
     def name(self, prefix: str) -> Callable[[int], None]:
         return lambda number: self.fill("Name", f"{prefix}-{number}")
 
+
+class Choices(ChoiceTest):
     def test_the_forms_of_topics(self) -> None:
         self.open("topics")
         self.assertGreaterEqual(self.submit_each("Create topic", "Create", self.name("topic")), 6)
@@ -41,15 +44,43 @@ class Choices(TaskTest):
         self.submit_each("Reset offsets", "Reset", self.set_time)
         self.submit_each("Configure", "Save")
 
+    def test_the_form_of_quotas(self) -> None:
+        def prepare(number: int) -> None:
+            self.fill("Name", f"limited-{number}")
+            self.fill("Bytes consumed per second", "2048")
+
+        self.open("quotas")
+        self.assertGreaterEqual(self.submit_each("Set quota", "Save", prepare), 2)
+
     def set_time(self, _: int) -> None:
         for field in self.page.locator("dialog input[type=datetime-local]:visible").all():
             field.fill("2020-01-01T00:00")
 
 
-class WithLiteTopics(Choices):
+class WithLiteTopics(ChoiceTest):
     up_arguments = ("--replicas", "1", "enableLmq=true", "enableMultiDispatch=true")
-    test_the_forms_of_groups = None
 
     def test_the_forms_of_topics(self) -> None:
         self.open("topics")
         self.assertEqual(self.submit_each("Create topic", "Create", self.name("topic")), 7)
+
+
+class WithUsers(ChoiceTest):
+    up_arguments = ("--replicas", "1", "--secure")
+
+    def test_the_forms_of_users(self) -> None:
+        def name_user(number: int) -> None:
+            self.fill("Name", f"user-{number}")
+            self.fill("Password", "a-long-secret")
+
+        def name_resource(_: int) -> None:
+            self.fill("Resource name", "*")
+            self.page.get_by_label("Get (view)").check()
+
+        self.open("users")
+        self.sign_in("admin", re.findall(r"secretKey: (\S+)", (self.cluster.data / "security/admin.yml").read_text())[0])
+        self.assertEqual(self.submit_each("Create user", "Create", name_user), 2)
+        self.page.get_by_label("Search users").fill("user-0")
+        expect(self.rows()).to_have_count(1)
+        self.assertEqual(self.submit_each("Add permission", "Add", name_resource), 5)
+        self.assertEqual(self.submit_each("Edit", "Save"), 4)

@@ -250,7 +250,7 @@ async fn mqadmin_spreads_queues_over_groups_whose_masters_and_slaves_keep_them()
     };
     let await_b = async |is_listed: bool| {
         wait("the registrations", async || {
-            let listed = cluster.mqadmin("clusterList").run().printed();
+            let listed = cluster.mqadmin("clusterList").run().out;
             (listed.contains(GROUP) && listed.contains("broker-b") == is_listed).then_some(())
         })
         .await;
@@ -277,6 +277,8 @@ async fn mqadmin_spreads_queues_over_groups_whose_masters_and_slaves_keep_them()
     master_process.kill();
     assert!(slave_process.terminate().success());
     await_b(false).await;
+    expect("updateStaticTopic -c DefaultCluster -t T -qn 5", false, "group broker-b is down");
+    expect("forgetGroup -g broker-b", true, "");
     expect("updateStaticTopic -c DefaultCluster -t T -qn 5", false, "no registered group hosts its queue 1");
 
     let (store, raft) = (|name: &str| cluster.folder.path().join(name), format!("127.0.0.1:{}", free_port()));

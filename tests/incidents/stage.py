@@ -3,6 +3,8 @@
 import json
 import os
 import random
+import shutil
+import signal
 import subprocess
 import threading
 import time
@@ -157,7 +159,12 @@ class Stage:
     def trickle(self, stopped: threading.Event) -> None:
         while not stopped.wait(3):
             for incident in filter(lambda it: it.has_traffic, self.incidents.values()):
-                self.send(incident, [(random.choice(self.places(incident)), random.choice("ABC"), "")])
+                body = f"late-{uuid.uuid4().hex}"
+                try:
+                    self.send(incident, [(random.choice(self.places(incident)), random.choice("ABC"), body)])
+                except remoting.Rejected:
+                    # A busy machine has moved the leader. The message may not be stored, so nothing is expected of it.
+                    del incident.messages[body]
 
     def kill_leader(self) -> None:
         status = remoting.call(self.ports["broker-a"], remoting.GET_RAFT_STATUS).json()
@@ -170,7 +177,12 @@ class Stage:
         backup, data = str(self.directory / "backup"), self.directory / "data"
         with self.sending:
             self.mqadmin("backup", "-g", "broker-a", "--to", backup)
-            self.mqadmin("restoreGroup", "-c", str(data / "n0/broker-a.conf"), "--from", backup, "--force", *SETTINGS)
+            # The other replicas lose their disks. `up` would give up at a fenced store.
+            with without_replica(self.up, "n1"):
+                os.kill(int(self.up.prints(r"^ *n2 .*pid (\d+)")), signal.SIGKILL)
+                self.mqadmin("restoreGroup", "-c", str(data / "n0/broker-a.conf"), "--from", backup, "--force", *SETTINGS)
+                for replica in ("n1", "n2"):
+                    shutil.rmtree(data / replica / "broker-a")
             wait_for("the restored leader's route", lambda: self.mqadmin("raftStatus", "-g", "broker-a"))
             for replica in ("n1", "n2"):
                 self.mqadmin("joinGroup", "-c", str(data / replica / "broker-a.conf"), *SETTINGS)

@@ -24,7 +24,7 @@ async fn a_recreated_group_is_routed_without_a_restart_of_the_name_server() {
     let mut new = RaftGroup::prepare(None, &["brokerClusterName=staging"]).await;
     new.register_at(old.namesrv_addr);
     new.start_all().await;
-    let is_reported = |replica| new.printed(replica).contains("member of another Raft group named broker-a");
+    let is_reported = |replica| new.printed(replica).contains("the group stays out of the routes");
     wait("a warning of each ignored replica", async || (0..3).all(is_reported).then_some(())).await;
     assert_eq!(old.master().await, Some(address));
     // One old follower is enough to keep the new group out.
@@ -36,7 +36,7 @@ async fn a_recreated_group_is_routed_without_a_restart_of_the_name_server() {
         [old.addresses().remove(last)]
     );
     old.kill(last);
-    old.await_printed(&format!("forgetGroup -g {GROUP}"), "have forgotten").await;
+    old.await_printed(&format!("claimName -b {}", new.address(0)), "owns the name").await;
     wait("the new leader in the route", async || {
         new.addresses().contains(&old.master().await?).then_some(())
     })

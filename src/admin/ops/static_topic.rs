@@ -35,7 +35,9 @@ pub(crate) async fn update(
     force: bool,
 ) -> Result<Vec<Part>> {
     let mut parts = Vec::new();
-    for group in session.broker_groups(None).await? {
+    let mut groups = session.broker_groups(None).await?;
+    groups.retain(|group| !(force && group.broker_addrs.is_empty()));
+    for group in groups {
         let is_target = targets.iter().any(|target| target.broker_name == group.broker_name);
         let part = read(session, &group, topic, is_target).await;
         parts.extend(part.with_context(|| format!("read {topic} from {}", group.broker_name))?);

@@ -60,7 +60,7 @@ fn topic(name: &str) -> Result<Topic> {
 
 /// Returns the other groups in the clusters of those that have a backup. A deleted topic has no route that could exclude any.
 async fn without_backup(session: &Session, saved: &[&str]) -> Result<Vec<String>> {
-    let clusters = session.cluster_info().await?.cluster_addr_table.into_values();
+    let clusters = session.known_groups().await?.cluster_addr_table.into_values();
     let affected = clusters.filter(|groups| groups.iter().any(|group| saved.contains(&group.as_str())));
     Ok(affected.flatten().filter(|group| !saved.contains(&group.as_str())).collect())
 }

@@ -10,7 +10,6 @@ use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, lite
 use quorate_protocol::remoting::body::{ProcessQueue, RunningInfo};
 use tokio::time::{Instant, timeout_at};
 
-use super::Lagging;
 use super::watch::{Holding, Mode, Report, Who};
 use crate::clients::selectors::Selector;
 use crate::consume::numbers::unsigned;
@@ -19,6 +18,24 @@ use crate::consume::wanted::{self, Search};
 use crate::manage::admin::Admin;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A queue in which a group lags.
+#[derive(Debug)]
+pub(super) struct Lagging {
+    pub(super) topic: Topic,
+    pub(super) id: QueueId,
+    /// As clients name it.
+    pub(super) name: MessageQueue,
+    /// The topic that a consumer requests to receive its messages.
+    pub(super) subscribed: Topic,
+    pub(super) head: QueueOffset,
+    /// The messages from `head` on.
+    pub(super) backlog: u64,
+    /// The popped messages below `head`.
+    pub(super) unacked: u64,
+    pub(super) lag: u64,
+    pub(super) age_ms: i64,
+}
 
 /// The running information of a group's remoting members, by client ID. It is `None` if a member did not report its queues.
 pub(super) type Infos = BTreeMap<String, Option<RunningInfo>>;

@@ -19,7 +19,7 @@ use quorate_protocol::remoting::body::{
 use quorate_protocol::remoting::header::ExplainLagRequestHeader;
 use tokio::time::Instant;
 
-use self::members::{Infos, Members};
+use self::members::{Infos, Lagging, Members};
 use self::verdict::{Blame, Judge};
 pub(crate) use self::watch::Watches;
 use super::admin::Admin;
@@ -40,24 +40,6 @@ const QUEUES_MAX: usize = 1000;
 const CONCURRENT_GROUPS_MAX: usize = 64;
 /// How long one report waits for the members of all its groups.
 const MEMBERS_WAIT: Duration = Duration::from_secs(5);
-
-/// A queue in which a group lags.
-#[derive(Debug)]
-struct Lagging {
-    topic: Topic,
-    id: QueueId,
-    /// As clients name it.
-    name: MessageQueue,
-    /// The topic that a consumer requests to receive its messages.
-    subscribed: Topic,
-    head: QueueOffset,
-    /// The messages from `head` on.
-    backlog: u64,
-    /// The popped messages below `head`.
-    unacked: u64,
-    lag: u64,
-    age_ms: i64,
-}
 
 /// The state of one group, with what its members have reported.
 struct Observation {

@@ -6,8 +6,7 @@ use quorate_base::message::Record;
 use quorate_base::model::{Group, Perm, QueueOffset, Topic, lite};
 use quorate_protocol::remoting::body::{LagCause, ProcessQueue, Refusal, RunningInfo};
 
-use super::Lagging;
-use super::members::{self, Members};
+use super::members::{self, Lagging, Members};
 use super::watch::{Finding, Holding, Report, Watch, Watched, Who};
 use crate::clients::selectors::Selector;
 use crate::clients::subscriptions;

@@ -302,9 +302,13 @@ impl View<'_> {
         let pulled = stats.pulled(group, topic, QueueId(record.queue_id));
         let pulls = clients.consumers(group).is_some() && !pop.is_popping(group, &self.records.topic);
         if pulls && pulled > Some(record.queue_offset) {
-            return match is_wanted(trails::declared(clients, group, topic).iter(), record) {
+            let filters = trails::declared(clients, group, topic);
+            return match is_wanted(filters.iter(), record) {
                 Some(false) => {
                     (State::Waiting, "the group's filter excludes it, but its offset has not passed it")
+                }
+                None if filters.iter().all(|filter| *filter == TrailFilter::Unrecorded) => {
+                    (State::Unknown, "a pull has passed it, and its consumer's filter may have excluded it")
                 }
                 _ => (State::InFlight, "a consumer has pulled it, and has not committed its offset"),
             };
