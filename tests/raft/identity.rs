@@ -24,7 +24,9 @@ async fn a_recreated_group_is_routed_without_a_restart_of_the_name_server() {
     let mut new = RaftGroup::prepare(None, &["brokerClusterName=staging"]).await;
     new.register_at(old.namesrv_addr);
     new.start_all().await;
-    let is_reported = |replica| new.printed(replica).contains("the group stays out of the routes");
+    // The name server or the replica's own survey notices the owner first.
+    let warnings = ["member of another Raft group named broker-a", "the group stays out of the routes"];
+    let is_reported = |replica| warnings.iter().any(|warning| new.printed(replica).contains(warning));
     wait("a warning of each ignored replica", async || (0..3).all(is_reported).then_some(())).await;
     assert_eq!(old.master().await, Some(address));
     // One old follower is enough to keep the new group out.

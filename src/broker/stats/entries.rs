@@ -32,6 +32,8 @@ pub(super) struct GroupEntry {
     pub(super) revived: AtomicU64,
     /// The time of the last acknowledgement, or 0.
     pub(super) acked_ms: AtomicI64,
+    /// The highest pop time of an acknowledged message, or 0.
+    pub(super) acked_pop_ms: AtomicI64,
     pub(super) queues: QueueTable<QueueEntry>,
 }
 

@@ -226,8 +226,11 @@ impl Stats {
     }
 
     /// Records an acknowledgement. `topic` is the one that the consumer requests.
-    pub(crate) fn acked(&self, group: &Group, topic: &Topic) {
-        self.group(topic, group, |entry| entry.acked_ms.store(self.clock.now_ms(), Ordering::Relaxed));
+    pub(crate) fn acked(&self, group: &Group, topic: &Topic, pop_ms: i64) {
+        self.group(topic, group, |entry| {
+            entry.acked_ms.store(self.clock.now_ms(), Ordering::Relaxed);
+            entry.acked_pop_ms.fetch_max(pop_ms, Ordering::Relaxed);
+        });
     }
 
     /// Records that this replica has become the leader, or a follower. The previous leader may have taken its pull positions with it.
@@ -368,8 +371,16 @@ impl Stats {
     fn group(&self, topic: &Topic, group: &Group, count: impl FnOnce(&GroupEntry)) {
         let make = || {
             self.by_group.add(group, topic);
-            let (dead, revived, acked_ms, queues) = Default::default();
-            GroupEntry { get: self.counter(), sent_back: self.counter(), dead, revived, acked_ms, queues }
+            let (dead, revived, acked_ms, acked_pop_ms, queues) = Default::default();
+            GroupEntry {
+                get: self.counter(),
+                sent_back: self.counter(),
+                dead,
+                revived,
+                acked_ms,
+                acked_pop_ms,
+                queues,
+            }
         };
         self.topic(topic, |entry| entry.groups.with(group, (&self.quota, Class::Group), make, count));
     }

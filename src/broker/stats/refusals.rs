@@ -31,8 +31,10 @@ pub(crate) struct Refused<'a> {
     pub(crate) address: IpAddr,
 }
 
+type ByUser = BTreeMap<Option<String>, Vec<(Refusal, Instant)>>;
+
 #[derive(Debug, Default)]
-pub(crate) struct Refusals(Mutex<BTreeMap<Option<String>, Vec<(Refusal, Instant)>>>);
+pub(crate) struct Refusals(Mutex<ByUser>);
 
 impl Refusals {
     /// Records an error if the client or an operator has to change something.

@@ -85,6 +85,15 @@ impl Stats {
         next <= offset && pulled_ms.max(stored_ms) >= self.role_ms.load(Ordering::Relaxed)
     }
 
+    /// Returns the pop time of the newest delivery of which a group has acknowledged a message at this replica.
+    pub(crate) fn acked_pop_ms(&self, group: &Group) -> Option<i64> {
+        let mut newest_ms = 0;
+        self.visit_groups(Some(group), |_, _, entry| {
+            newest_ms = newest_ms.max(entry.acked_pop_ms.load(Ordering::Relaxed))
+        });
+        (newest_ms > 0).then_some(newest_ms)
+    }
+
     /// Returns how long ago a group last acknowledged a message at this replica.
     pub(crate) fn acked_ago_ms(&self, group: &Group) -> Option<i64> {
         let mut last_ms = 0;

@@ -95,7 +95,12 @@ impl Members<'_> {
         };
         reports.insert(
             Who::Offsets,
-            Report { mode: Mode::Polling, queues: self.queues.iter().map(offset).collect(), acked_ms },
+            Report {
+                mode: Mode::Polling,
+                queues: self.queues.iter().map(offset).collect(),
+                acked_ms,
+                acked_pop_ms: None,
+            },
         );
         reports
     }
@@ -142,7 +147,7 @@ impl Members<'_> {
                 },
             )
         };
-        Report { mode, queues: states().map(holding).collect(), acked_ms: None }
+        Report { mode, queues: states().map(holding).collect(), acked_ms: None, acked_pop_ms: None }
     }
 
     /// Returns whether a concurrent consumer has finished a later message of a queue, and so has begun the first.
@@ -223,7 +228,8 @@ impl Members<'_> {
         }
         let report = |(who, queues)| {
             let acked_ms = acked_ms.filter(|_| who == only);
-            (who, Report { mode: Mode::Popping, queues, acked_ms })
+            let acked_pop_ms = self.admin.stats.acked_pop_ms(self.group);
+            (who, Report { mode: Mode::Popping, queues, acked_ms, acked_pop_ms })
         };
         holdings.into_iter().map(report).collect()
     }

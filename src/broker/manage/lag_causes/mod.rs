@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_base::message::OffsetMessageId;
-use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
+use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, lite};
 use quorate_protocol::remoting::body::{
     BlockingMessage, LagReport, MessageModel, QueueLag, Refusal, Suspects,
 };
@@ -162,7 +162,14 @@ fn lagging(admin: &Admin, group: &Group, unacked: &Unacked, has_paused: bool) ->
     topics.retain(|topic| !topic.is_light());
     if let Some(binding) = binding::of_group(context, group) {
         topics.retain(|topic| *topic != binding.parent);
-        topics.extend(admin.lite.lag_of(group, &binding).oldest.iter().map(|it| it.queue.clone()));
+        let mut lag = admin.lite.lag_of(group, &binding);
+        // Members that have left have taken their subscriptions with them.
+        if !binding.is_wildcard && context.metadata.lite_subscriptions().of_group(group).is_empty() {
+            let mut begun = context.metadata.offsets().topics_of(group);
+            begun.retain(|queue| lite::is_queue_of(queue, &binding.parent));
+            lag = Arc::new(admin.lite.lag_among(group, &binding.parent, begun));
+        }
+        topics.extend(lag.oldest.iter().map(|it| it.queue.clone()));
     }
     for topic in topics {
         let Ok(config) = context.topic(&topic) else { continue };

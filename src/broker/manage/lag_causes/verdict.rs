@@ -308,8 +308,10 @@ impl Judge<'_> {
         let (Members { admin, group, .. }, first) = (&self.members, holder.holding.first.unwrap_or_default());
         let Some((info, state)) = holder.info else {
             let held = admin.pop.held_in_order_at(group, (&queue.topic, queue.id), first);
-            // The broker counts the attempts of a consumer that does not retry by itself.
-            let needs_restart = held.is_none_or(|held| held.attempts == 0);
+            // A push consumer retries by itself, and its deliveries are renewed. The broker counts the attempts of others.
+            let is_renewed =
+                admin.clients.sessions.members(group).iter().any(|it| !it.data.renewed.is_empty());
+            let needs_restart = is_renewed || held.is_none_or(|held| held.attempts == 0);
             return Blame {
                 first,
                 last: first,

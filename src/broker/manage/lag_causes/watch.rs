@@ -44,6 +44,8 @@ pub(super) struct Report {
     pub(super) queues: BTreeMap<MessageQueue, Holding>,
     /// When it last acknowledged a message, if that is known.
     pub(super) acked_ms: Option<i64>,
+    /// The newest delivery of which it has acknowledged a message.
+    pub(super) acked_pop_ms: Option<i64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -114,6 +116,10 @@ impl Watch {
             }
         }
         let observed_ms = before.map_or(now_ms, |before| before.observed_ms);
+        // After a restore, a pool still has deliveries that the broker no longer lists.
+        if let Some(pop_ms) = report.acked_pop_ms.filter(|_| report.acked_ms > Some(observed_ms)) {
+            finished_ms = Some(finished_ms.unwrap_or(i64::MAX).min(pop_ms.saturating_add(1)));
+        }
         let follow = |(queue, holding): (MessageQueue, Holding)| {
             let known = before.and_then(|before| before.queues.get(&queue));
             let mut seen = match known.filter(|known| known.holding.first == holding.first) {
@@ -277,7 +283,7 @@ mod tests {
         for second in 0..60 {
             let queues =
                 at(second).into_iter().enumerate().map(|(id, holding)| (queue(id), holding)).collect();
-            let report = [(Who::Unnamed, Report { mode, queues, acked_ms: None })].into();
+            let report = [(Who::Unnamed, Report { mode, queues, acked_ms: None, acked_pop_ms: None })].into();
             let watched = watches.observe(&Group::new("G"), report, second.cast_signed() * 1000);
             let text = format!("{:?}", watched[&Who::Unnamed].assess(&queue(0), AFTER_MS));
             all.push((second, text.split(' ').next().unwrap().to_owned()));
@@ -324,6 +330,25 @@ mod tests {
         expect(behind, &[(0, "Undecided"), (1, "Progressing")]);
         let overtaken = findings(Mode::Popping, |second| vec![popped(0, -9), popped(second, -5)]);
         expect(overtaken, &[(0, "Undecided"), (30, "Blocked")]);
+    }
+
+    #[test]
+    fn a_popped_message_waits_while_unlisted_older_ones_finish() {
+        for (acked_pop_ms, is_blocked) in [(-9, false), (-5, true)] {
+            let (watches, mut found) = (Watches::default(), Finding::Undecided);
+            for now_ms in (0..40_000).step_by(1000) {
+                let queues = [(queue(0), Holding { queued_ms: Some(-5), ..holds(0, true) })].into();
+                let report = Report {
+                    mode: Mode::Popping,
+                    queues,
+                    acked_ms: Some(now_ms),
+                    acked_pop_ms: Some(acked_pop_ms),
+                };
+                let watched = watches.observe(&Group::new("G"), [(Who::Unnamed, report)].into(), now_ms);
+                found = watched[&Who::Unnamed].assess(&queue(0), AFTER_MS);
+            }
+            assert_eq!(matches!(found, Finding::Blocked { .. }), is_blocked, "{found:?}");
+        }
     }
 
     #[test]

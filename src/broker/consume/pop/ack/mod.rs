@@ -156,7 +156,7 @@ impl Pop {
         }
         if mode != Mode::Check {
             let Identity { topic, group, .. } = identity;
-            self.stats.acked(group, &subscribed_topic(topic, group));
+            self.stats.acked(group, &subscribed_topic(topic, group), identity.pop_time);
         }
         if *revive_qid == ORDER_REVIVE_QID {
             return self.acknowledge_in_order(acked, mode).await;
