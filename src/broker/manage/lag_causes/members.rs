@@ -83,7 +83,7 @@ pub(super) struct Members<'a> {
     pub(super) popped: &'a PoppedOffsets,
 }
 
-impl Members<'_> {
+impl<'a> Members<'a> {
     /// Blocks on the disk. `acked_ms` is the time of the group's last acknowledgement.
     pub(super) fn reports(&self, acked_ms: Option<i64>) -> BTreeMap<Who, Report> {
         let mut reports = self.of_pop_members(acked_ms);
@@ -143,7 +143,7 @@ impl Members<'_> {
                     is_one_task,
                     is_started: is_started && first.is_some(),
                     marks,
-                    queued_ms: None,
+                    ..Holding::default()
                 },
             )
         };
@@ -204,20 +204,28 @@ impl Members<'_> {
                 }
             }
         }
-        for queue in self.queues {
-            let Some(info) = context.metadata.orders().get(self.group, &queue.topic, queue.id) else {
-                continue;
-            };
-            let held = || order::unacked(&info).map(unsigned).filter(|offset| *offset >= queue.head.0);
-            let Some(first) = held().next() else { continue };
+        let in_order = |queue: &'a Lagging| {
+            let info = context.metadata.orders().get(self.group, &queue.topic, queue.id)?;
+            let held =
+                Vec::from_iter(order::unacked(&info).map(unsigned).filter(|offset| *offset >= queue.head.0));
+            Some((queue, *held.first()?, held.len() as u64, info))
+        };
+        let (deliveries, mut queues_of) =
+            (Vec::from_iter(self.queues.iter().filter_map(in_order)), BTreeMap::new());
+        for (.., info) in &deliveries {
+            *queues_of.entry(info.pop_time).or_insert(0_usize) += 1;
+        }
+        for (queue, first, count, info) in deliveries {
             let name = MessageQueue { topic: queue.topic.clone(), ..queue.name.clone() };
             let who = renewers.remove(&(name, info.pop_time)).unwrap_or_else(|| only.clone());
-            let count = held().count() as u64;
             let holding = Holding {
                 first: Some(first),
                 count,
                 is_one_task: true,
                 is_started: true,
+                response: Some(info.pop_time),
+                // An acknowledgement shows that the member has reached this queue.
+                is_behind: info.acked == 0 && queues_of[&info.pop_time] > 1,
                 ..Holding::default()
             };
             holdings.entry(who).or_default().insert(queue.name.clone(), holding);

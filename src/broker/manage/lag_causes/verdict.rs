@@ -276,6 +276,12 @@ impl Judge<'_> {
         let name = holder.name();
         match holder.watch.assess(&queue.name, self.after_ms) {
             Finding::Undecided => watching(),
+            Finding::Behind => verdict(
+                LagCause::Unknown,
+                format!(
+                    "{name} takes the messages of one response in turn, and one of this or another queue holds it up"
+                ),
+            ),
             Finding::Progressing => verdict(
                 LagCause::Slow,
                 format!("{name} makes progress; speed it up, or add consumers and queues"),

@@ -61,6 +61,10 @@ pub(super) struct Holding {
     pub(super) marks: [i64; 2],
     /// When the first message joined the member's pool. A member has it for all of its queues, or for none.
     pub(super) queued_ms: Option<i64>,
+    /// The pop time of an ordered delivery. A response can cover several queues, whose messages a member takes one after the other.
+    pub(super) response: Option<i64>,
+    /// The member may be busy with another queue of that response.
+    pub(super) is_behind: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +78,8 @@ pub(super) enum Finding {
     Stalled {
         for_ms: i64,
     },
+    /// A message of this or another queue holds up the response that they share.
+    Behind,
     Progressing,
     Undecided,
 }
@@ -137,6 +143,7 @@ impl Watch {
                 }
             };
             match report.mode {
+                _ if seen.holding.is_behind => seen.started_ms = None,
                 Mode::Popping if finished_ms.is_some_and(|ms| ms <= seen.queued_ms()) => {
                     (seen.started_ms, seen.advanced_ms) = (Some(now_ms), Some(observed_ms));
                 }
@@ -168,6 +175,13 @@ impl Watch {
         self.queues.values().filter(|seen| seen.holding.first.is_some())
     }
 
+    /// Returns whether all that the member holds is in one queue, or in one response.
+    fn has_one_task(&self) -> bool {
+        let first = self.busy().next().and_then(|seen| seen.holding.response);
+        self.busy().count() == 1
+            || (first.is_some() && self.busy().all(|seen| seen.holding.response == first))
+    }
+
     /// Returns the numbers of the messages that the member holds, and of their queues.
     pub(super) fn load(&self) -> (u64, usize) {
         (self.busy().fold(0, |sum, seen| sum.saturating_add(seen.holding.count)), self.busy().count())
@@ -197,10 +211,21 @@ impl Watch {
             return Finding::Undecided;
         };
         let worked_ms = self.worked_ms.map(|(earliest, _)| earliest);
+        if seen.holding.is_behind {
+            let shared =
+                || self.queues.iter().filter(|(_, other)| other.holding.response == seen.holding.response);
+            if shared().any(|(queue, _)| self.has_advanced(queue, after_ms)) {
+                return Finding::Progressing;
+            } else if shared().any(|(queue, _)| self.still_ms(queue) < after_ms) {
+                return Finding::Undecided;
+            } else if self.has_one_task() || self.silence_ms() < after_ms {
+                return Finding::Behind;
+            }
+        }
         if let Some(started_ms) = seen.started_ms.filter(|ms| now_ms - ms >= after_ms) {
             // When a whole member hangs, some of its threads finish a message after others have begun their last one.
             let has_peers = worked_ms.is_some_and(|ms| ms >= started_ms + after_ms / 2);
-            if has_peers || (seen.holding.is_one_task && self.busy().count() == 1) {
+            if has_peers || (seen.holding.is_one_task && self.has_one_task()) {
                 return Finding::Blocked { for_ms: now_ms - started_ms, has_peers };
             }
         }
@@ -219,7 +244,7 @@ impl Watch {
 
 impl Seen {
     fn queued_ms(&self) -> i64 {
-        self.holding.queued_ms.unwrap_or(self.since_ms)
+        self.holding.queued_ms.or(self.holding.response).unwrap_or(self.since_ms)
     }
 }
 
@@ -349,6 +374,23 @@ mod tests {
             }
             assert_eq!(matches!(found, Finding::Blocked { .. }), is_blocked, "{found:?}");
         }
+    }
+
+    #[test]
+    fn the_queues_of_one_ordered_response_wait_for_each_other() {
+        let part = |first, is_behind| Holding { response: Some(1), is_behind, ..holds(first, true) };
+        expect(
+            findings(Mode::Popping, |_| vec![part(3, false), part(0, true)]),
+            &[(0, "Undecided"), (30, "Blocked")],
+        );
+        let behind = findings(Mode::Popping, |second| {
+            vec![part(0, true), part(3, false), Holding { response: Some(2), ..holds(second, true) }]
+        });
+        expect(behind, &[(0, "Undecided"), (30, "Behind")]);
+        expect(
+            findings(Mode::Popping, |second| vec![part(0, true), part(second, false)]),
+            &[(0, "Undecided"), (1, "Progressing")],
+        );
     }
 
     #[test]
