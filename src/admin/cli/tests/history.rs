@@ -24,11 +24,12 @@ async fn a_group_without_a_master_does_not_stop_the_purge_of_the_others() {
         {"brokerAddrs":{"1":"ADDRESS"},"brokerName":"broker-a","cluster":"DefaultCluster"}],"queueDatas":[]}"#;
     let answers = Answers::from([
         (RequestCode::GetRouteinfoByTopic, text(TWO_GROUPS)),
+        (RequestCode::GetBrokerClusterInfo, text(CLUSTER)),
         (RequestCode::PurgeTopic, text(r#"{"messages":7}"#)),
     ]);
     let ran = mqadmin(answers, "purgeTopic -n ADDRESS -t T").await;
     assert_eq!((ran.code, ran.out.as_str()), (FAILED, "purged 7 messages of topic T from broker-b\n"));
-    assert!(ran.err.contains("skipped group broker-a: it has no master"), "{}", ran.err);
+    assert!(ran.err.contains("group broker-a has no master"), "{}", ran.err);
 }
 
 #[tokio::test]

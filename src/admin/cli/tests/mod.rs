@@ -327,9 +327,10 @@ async fn a_group_without_a_master_is_named_and_exit_code_1() {
         answers.insert(RequestCode::GetBrokerClusterInfo, Box::new(slave_only));
         answers.insert(RequestCode::DeleteTopicInNamesrv, done());
         let ran = mqadmin(answers, &format!("{line} -c DefaultCluster -n ADDRESS")).await;
+        let outcome = if line.starts_with("delete") { "nothing was changed: " } else { "" };
         let expected =
-            "mqadmin: skipped group broker-a: it has no master; retry when a master is available\n";
-        assert_eq!((ran.err.as_str(), ran.code), (expected, 1), "{line}");
+            format!("mqadmin: {outcome}group broker-a has no master; retry when a master is available\n");
+        assert_eq!((ran.err, ran.code), (expected, 1), "{line}");
         assert!(!ran.out.contains("success"), "{line}: {}", ran.out);
     }
 }
