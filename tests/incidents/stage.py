@@ -8,10 +8,12 @@ import signal
 import subprocess
 import threading
 import time
+import urllib.error
 import urllib.request
 import uuid
 from collections.abc import Iterable
 from contextlib import ExitStack
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -77,8 +79,14 @@ class Stage:
         return json.loads(self.mqadmin(*arguments, "--output", "json", check=False).stdout or "null")
 
     def api(self, path: str) -> Any:
-        with urllib.request.urlopen(f"{self.console}api/{path}", timeout=60) as response:
-            return json.load(response)
+        """Returns None if the console reports that no broker has responded."""
+        try:
+            with urllib.request.urlopen(f"{self.console}api/{path}", timeout=60) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            if error.code != HTTPStatus.BAD_GATEWAY:
+                raise
+            return None
 
     def create(self, incident: Incident) -> None:
         self.incidents[incident.name] = incident

@@ -1,6 +1,6 @@
 //! Why consumer groups lag, and the actions on a blocked queue or a running group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -57,12 +57,34 @@ pub(crate) async fn lag(
         all.queues.extend(queues);
         all.filters.extend(filters);
     }
-    all.queues.sort_by_key(|queue| queue.cause);
+    reconcile(&mut all.queues);
     all.refusals = Refusal::merged(all.refusals);
     all.filters.sort();
     all.filters
         .dedup_by(|later, first| (&later.topic, &later.expression) == (&first.topic, &first.expression));
     all
+}
+
+/// Withdraws the causes that another broker group contradicts, and sorts by cause. A slow member can spend minutes on the messages
+/// of one broker group, while the others see nothing of it.
+fn reconcile(queues: &mut [QueueLag]) {
+    let mut progress: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
+    for queue in queues.iter().filter(|queue| queue.cause == LagCause::Slow) {
+        let member = (queue.group.clone(), queue.topic.clone(), queue.client_id.clone());
+        progress.entry(member).or_default().insert(queue.broker_name.clone());
+    }
+    for queue in queues.iter_mut() {
+        let member = (queue.group.clone(), queue.topic.clone(), queue.client_id.clone());
+        if matches!(queue.cause, LagCause::Stalled | LagCause::Unread | LagCause::NoConsumer)
+            && let Some(other) =
+                progress.get(&member).into_iter().flatten().find(|name| **name != queue.broker_name)
+        {
+            queue.cause = LagCause::Unknown;
+            queue.reason =
+                format!("its consumer makes progress in {other}, and may not have reached this queue yet");
+        }
+    }
+    queues.sort_by_key(|queue| queue.cause);
 }
 
 /// Like [`lag`], but asks again until the brokers have watched the consumers for long enough. That takes about `after` if a
@@ -97,7 +119,7 @@ pub(crate) async fn watch_lag(
         for queue in next.queues.iter_mut().filter(|queue| queue.is_watching) {
             slow.remove(&place(queue)).into_iter().for_each(|earlier| *queue = earlier);
         }
-        next.queues.sort_by_key(|queue| queue.cause);
+        reconcile(&mut next.queues);
         report = next;
     }
     report
@@ -163,4 +185,33 @@ pub(crate) async fn pause(
         done.extend(problems.or_problem(result.await).map(|()| brokers.broker_name.clone()));
     }
     Ok(done)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn progress_in_another_broker_group_contradicts_a_stall_or_an_absence() {
+        let queue = |broker: &str, cause: &str, client: Option<&str>| -> QueueLag {
+            let fields = json!({
+                "group": "G", "topic": "T", "brokerName": broker, "queueId": 0, "lag": 1, "lagAgeMs": 1, "cause": cause, "reason": "",
+                "clientId": client,
+            });
+            serde_json::from_value(fields).unwrap()
+        };
+        for (first, slow, expected) in [
+            (queue("a", "STALLED", Some("one")), queue("b", "SLOW", Some("one")), LagCause::Unknown),
+            (queue("a", "NO_CONSUMER", None), queue("b", "SLOW", None), LagCause::Unknown),
+            (queue("a", "STALLED", Some("one")), queue("b", "SLOW", Some("other")), LagCause::Stalled),
+            (queue("a", "UNREAD", None), queue("a", "SLOW", None), LagCause::Unread),
+            (queue("a", "BLOCKED", Some("one")), queue("b", "SLOW", Some("one")), LagCause::Blocked),
+        ] {
+            let mut queues = [first, slow];
+            reconcile(&mut queues);
+            assert!(queues.iter().any(|queue| queue.cause == expected), "{queues:?}");
+        }
+    }
 }
