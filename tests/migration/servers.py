@@ -119,6 +119,12 @@ class Site(Servers):
             f"brokerIP1={host}", f"brokerIP2={host}", f"listenPort={port}", f"storePathRootDir={self.directory}/store-{name}",
             *self.access, *self.tls_server, *settings)
 
+    def replace_name_server(self) -> None:
+        if self.kit:
+            self.kit.peer("kill-one", "namesrv")
+            self.boot("namesrv", self.programs / "mqnamesrv", "bindAddress=127.0.0.1", f"listenPort={self.port}", *self.tls_server)
+            self.admin("health", "-g", "broker-a", "--wait", "60")
+
     def start_replica(self, address: str, settings: Sequence[str] = SETTINGS) -> None:
         name = f"n{REPLICAS.index(address)}"
         peers = ";".join(f"n{number}-{peer.partition(':')[0]}:10913" for number, peer in enumerate(REPLICAS))

@@ -64,8 +64,15 @@ pub(super) async fn of_name_servers(session: &Session, groups: &[BrokerGroup]) -
                 "{} requires authentication, but this name server does not, so its routes can be redirected",
                 group.name
             );
-            let remedy = format!("Set authenticationEnabled=true on Quorate's name server; {SECURE}");
+            let remedy = format!("Use Quorate's name server, with authenticationEnabled=true; {SECURE}");
             findings.push(Error.finding(SECURITY, subject, problem, remedy));
+        } else if settings.get("authenticationEnabled").is_none()
+            && groups.iter().any(|it| it.replicas().next().is_some())
+        {
+            let problem =
+                "it is not Quorate's, so anyone can change the routes, and the cluster cannot be secured";
+            let remedy = "Replace it; see \"Replace the name servers\" in docs/operate/migration.md.";
+            findings.push(Warning.finding(SECURITY, subject, problem, remedy));
         } else if settings.get("trustedAddresses").is_some_and(trusts_all) {
             let problem = "trustedAddresses lists every address, so anyone can change the routes";
             findings.push(Warning.finding(
