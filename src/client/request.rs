@@ -12,6 +12,7 @@
 //! The decoders are in [`response`]. A request without one returns `()`.
 
 use bytes::Bytes;
+use quorate_base::model::kv::KvItems;
 use quorate_base::model::quota::QuotaChange;
 
 use quorate_base::model::{LogExtent, SubscriptionGroupConfig, Takeover, Topic, TopicConfig};
@@ -61,6 +62,8 @@ requests! {
     add_write_perm_of_broker = AddWritePermOfBroker header(BrokerNameRequestHeader) => added_topics(i32);
     get_kv_config = GetKvConfig header(KvConfigRequestHeader) => header(GetKvConfigResponseHeader);
     put_kv_config = PutKvConfig header(PutKvConfigRequestHeader);
+    /// Stores the items that are newer. With [`KV_DIGEST`], returns all items unless they match it.
+    sync_kv_config = SyncKvConfig json(KvItems) => optional_json(Option<KvItems>);
     delete_kv_config = DeleteKvConfig header(KvConfigRequestHeader);
     get_namesrv_config = GetNamesrvConfig => settings(Settings);
     update_namesrv_config = UpdateNamesrvConfig body(String);
@@ -154,6 +157,7 @@ requests! {
 // Consumer groups and their offsets
 requests! {
     /// [`Peer::consumer_groups`](crate::Peer::consumer_groups) reads the same in pages.
+    get_subscriptiongroup_config = GetSubscriptiongroupConfig header(GetSubscriptionGroupConfigRequestHeader) => json(SubscriptionGroupConfig);
     get_all_subscriptiongroup_config = GetAllSubscriptiongroupConfig => json(SubscriptionGroupWrapper);
     update_and_create_subscriptiongroup = UpdateAndCreateSubscriptiongroup json(SubscriptionGroupConfig);
     update_and_create_subscriptiongroup_list = UpdateAndCreateSubscriptiongroupList json(SubscriptionGroupList);

@@ -206,7 +206,9 @@ impl MetadataCommand {
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level),
-            Self::ChangeRetention(_) | Self::ChangeStart(_) => FeatureLevel::V6,
+            Self::ChangeRetention(_) | Self::ChangeStart(_) | Self::PutState(GroupState::KvConfig(_)) => {
+                FeatureLevel::V6
+            }
             Self::PutTopic(_)
             | Self::MakeTopic(_)
             | Self::DeleteTopic(_)

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_base::model::Drain;
+use quorate_base::model::kv::KvItems;
 use quorate_base::model::lineage::{LINEAGE_KEY, Lineage};
 use quorate_base::model::migration::{MIGRATION_KEY, Migration};
 use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
@@ -17,6 +18,7 @@ use super::retention_settings::Record;
 
 const RETENTION_KEY: &str = "quorate.retention";
 const LOCATIONS_KEY: &str = "quorate.locations";
+const KV_CONFIG_KEY: &str = "quorate.kvConfig";
 const DRAIN_KEY: &str = "quorate.drain";
 
 /// One value of the group's state.
@@ -30,6 +32,8 @@ pub enum GroupState {
     Retention(Arc<Record>),
     /// The confirmed marks of the tier and the archive.
     Locations(Arc<BTreeMap<Usage, CommittedMark>>),
+    /// A copy of the name servers' KV config.
+    KvConfig(Arc<KvItems>),
 }
 
 /// What a location is used for.
@@ -72,6 +76,7 @@ impl GroupState {
             Self::Placement(placement) => (PLACEMENT_KEY, serde_json::to_string(placement)),
             Self::Retention(record) => (RETENTION_KEY, serde_json::to_string(record)),
             Self::Locations(marks) => (LOCATIONS_KEY, serde_json::to_string(marks)),
+            Self::KvConfig(items) => (KV_CONFIG_KEY, serde_json::to_string(items)),
         };
         (key.to_owned(), text.expect("numbers and strings can be serialized"))
     }
@@ -88,6 +93,7 @@ impl GroupState {
             PLACEMENT_KEY => serde_json::from_str(text).map(Self::Placement),
             RETENTION_KEY => serde_json::from_str(text).map(Self::Retention),
             LOCATIONS_KEY => serde_json::from_str(text).map(Self::Locations),
+            KV_CONFIG_KEY => serde_json::from_str(text).map(Self::KvConfig),
             _ => return Ok(None),
         };
         state.map(Some).map_err(|error| format!("cannot decode {key}: {error}"))

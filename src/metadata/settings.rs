@@ -6,6 +6,7 @@ use std::sync::{Arc, RwLock};
 
 use quorate_base::env::{read_lock, write_lock};
 use quorate_base::model::Drain;
+use quorate_base::model::kv::KvItems;
 use quorate_base::model::lineage::Lineage;
 use quorate_base::model::migration::Migration;
 use quorate_base::model::placement::Placement;
@@ -37,6 +38,7 @@ pub(super) struct Table {
     placement: Option<Arc<Placement>>,
     retention: Option<Arc<Record>>,
     locations: Option<Arc<BTreeMap<Usage, CommittedMark>>>,
+    kv_config: Option<Arc<KvItems>>,
     /// What the accessors return for an absent state, without an allocation for each request.
     defaults: (Arc<Lineage>, Arc<Migration>, Arc<Placement>),
 }
@@ -57,6 +59,7 @@ impl Table {
             GroupState::Placement(placement) => self.placement = Some(placement),
             GroupState::Retention(record) => self.retention = Some(record),
             GroupState::Locations(marks) => self.locations = Some(marks),
+            GroupState::KvConfig(items) => self.kv_config = Some(items),
         }
     }
 
@@ -89,6 +92,7 @@ impl From<Table> for BTreeMap<String, String> {
             table.placement.map(GroupState::Placement),
             table.retention.map(GroupState::Retention),
             table.locations.map(GroupState::Locations),
+            table.kv_config.map(GroupState::KvConfig),
         ];
         table.config.extend(states.iter().flatten().map(GroupState::encode));
         table.config
@@ -116,6 +120,10 @@ impl Settings {
 
     pub fn locations(&self) -> Arc<BTreeMap<Usage, CommittedMark>> {
         read_lock(&self.table).locations.clone().unwrap_or_default()
+    }
+
+    pub fn kv_config(&self) -> Arc<KvItems> {
+        read_lock(&self.table).kv_config.clone().unwrap_or_default()
     }
 
     pub fn drain(&self) -> Option<Drain> {
@@ -194,7 +202,19 @@ mod tests {
 
     use crate::{Metadata, MetadataCommand, decode_commands, encode_commands};
 
-    const KEYS: [&str; 6] = ["drain", "lineage", "migration", "placement", "retention", "locations"];
+    const KEYS: [&str; 7] =
+        ["drain", "kvConfig", "lineage", "migration", "placement", "retention", "locations"];
+
+    #[test]
+    fn the_kv_config_of_format_version_6_is_read() {
+        let text = br#"{"configTable":{"quorate.kvConfig":"{\"N\":{\"gone\":{\"changedMs\":6},\"k\":{\"value\":\"v\",\"changedMs\":5}}}"}}"#;
+        let folder = tempfile::tempdir().unwrap();
+        Disk::real().replace(&folder.path().join(crate::files::SETTINGS), text).unwrap();
+        let items = Metadata::open(folder.path(), Disk::real()).unwrap().settings().kv_config();
+        let read =
+            Vec::from_iter(items.iter().map(|(_, key, item)| (key, item.value.as_deref(), item.changed_ms)));
+        assert_eq!(read, [("gone", None, 6), ("k", Some("v"), 5)]);
+    }
 
     #[test]
     fn a_state_that_cannot_be_decoded_fails_the_read_of_an_entry_an_image_and_a_file() {

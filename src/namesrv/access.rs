@@ -44,6 +44,7 @@ pub(super) fn kind(code: RequestCode) -> Kind {
         // The last two renew a registration.
         Code::RegisterBroker
         | Code::AnnounceClaim
+        | Code::SyncKvConfig
         | Code::UnregisterBroker
         | Code::RegisterTopicInNamesrv
         | Code::BrokerHeartbeat

@@ -131,9 +131,10 @@ impl Namesrv {
         let code = request.request_code().filter(|code| access::kind(*code) != access::Kind::Unserved);
         let Some(code) = code else { return Ok(Command::not_supported(request.code)) };
         match code {
-            Code::PutKvConfig => handlers::kv::put(&self.kv, request).await,
+            Code::PutKvConfig => handlers::kv::put(&self.kv, request, now_ms).await,
             Code::GetKvConfig => handlers::kv::get(&self.kv, request),
-            Code::DeleteKvConfig => handlers::kv::delete(&self.kv, request).await,
+            Code::DeleteKvConfig => handlers::kv::delete(&self.kv, request, now_ms).await,
+            Code::SyncKvConfig => handlers::kv::sync(&self.kv, request).await,
             Code::GetKvlistByNamespace => handlers::kv::list(&self.kv, request),
 
             Code::RegisterBroker => self.register_broker(connection, request).await,

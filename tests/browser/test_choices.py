@@ -1,6 +1,7 @@
 """Submits every choice that the console's forms offer."""
 
 import re
+import re
 from collections.abc import Callable
 
 from playwright.sync_api import expect
@@ -19,7 +20,14 @@ class ChoiceTest(TaskTest):
             self.click(opener)
             dialog.locator("select:visible").nth(list_index).select_option(index=option)
             prepare(count)
-            self.confirm(confirm)
+            submit = dialog.get_by_role("button", name=confirm, exact=True)
+            submit.click()
+            # An earlier choice can make this one risky, such as the end of FIFO order.
+            risk = dialog.get_by_label(re.compile("overtake|Accept the loss"))
+            expect(self.page.locator("body:not(:has(dialog))").or_(risk)).to_be_visible()
+            if risk.is_visible():
+                risk.check()
+                self.confirm(confirm)
             count += 1
         return count
 

@@ -110,7 +110,7 @@ async fn a_copy_with_its_own_name_server_expires_nothing_until_it_gets_the_name(
     let url = format!("archiveUrl={}", archive.display());
     for (options, reason) in [("--copy", "is a restored copy"), ("", "has other name servers")] {
         let copy = restored(&archive, options, &["cleanResourceInterval=100", &url]).await;
-        copy.mqadmin(&format!("updateTopic -b {} -t T -a +retention.ms=1000", copy.address(0)))
+        copy.mqadmin(&format!("updateTopic -b {} -t T -a +retention.ms=1000 --allowLoss", copy.address(0)))
             .exits(0, "success");
         copy.routes_to(0).await;
         copy.await_printed("health", reason).await;

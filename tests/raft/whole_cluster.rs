@@ -5,12 +5,14 @@ use std::path::PathBuf;
 use std::process::Command as Process;
 
 use quorate_base::env::Disk;
+use quorate_protocol::remoting::RequestCode;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::beside_others;
 use crate::harness::{
-    ChildProcess, MQBROKER, MQNAMESRV, Mqadmin, Ran, SMALL_INDEXES, broker_port, free_port, wait,
+    ChildProcess, MQBROKER, MQNAMESRV, Mqadmin, Peer, Ran, SMALL_INDEXES, broker_port, free_port, request,
+    wait,
 };
 
 const HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
@@ -76,13 +78,16 @@ impl Site {
     }
 
     fn boot(&self, host: &str) -> [ChildProcess; 2] {
-        [(MQBROKER, "broker.conf"), (MQNAMESRV, "namesrv.conf")].map(|(program, file)| {
-            let mut process = Process::new(program);
-            ChildProcess::start(
-                host,
-                process.env("HOME", self.path(host)).arg("-c").arg(self.path(host).join(file)),
-            )
-        })
+        [(MQBROKER, "broker.conf"), (MQNAMESRV, "namesrv.conf")]
+            .map(|(program, file)| self.start_server(host, program, file))
+    }
+
+    fn start_server(&self, host: &str, program: &str, file: &str) -> ChildProcess {
+        let mut process = Process::new(program);
+        ChildProcess::start(
+            host,
+            process.env("HOME", self.path(host)).arg("-c").arg(self.path(host).join(file)),
+        )
     }
 
     fn admin(&self, line: &str) -> Mqadmin {
@@ -235,4 +240,99 @@ async fn backup_and_restore_cover_all_groups() {
     site.ok("health -g broker-a,broker-b --wait 120").await;
     let printed = site.ok("printMsg -t T").await.out;
     assert_eq!((printed.matches("kept").count(), printed.matches("lost").count()), (2, 0), "{printed}");
+}
+
+/// Returns what tools and clients can read of the state, without the leaders' addresses.
+async fn observe(site: &Site) -> Vec<Value> {
+    let mut all = Vec::new();
+    for line in [
+        "export",
+        "topicList",
+        "topicStatus -t T",
+        "topicStatus -t Static",
+        "consumerProgress -g G -t T",
+        "getConsumerConfig -g G",
+        "updateOrderConf -m get -t Ordered",
+    ] {
+        let mut value = site.admin(line).in_json().await.try_json().unwrap_or_default();
+        value.as_object_mut().into_iter().for_each(|fields| fields.retain(|name, _| !name.contains("Tps")));
+        all.push(value);
+    }
+    let lag = site.admin("explainLag -g G").in_json().await.try_json().unwrap_or_default();
+    all.extend(lag["queues"].as_array().into_iter().flatten().map(|queue| queue["cause"].clone()));
+    let settings = site.admin("getBrokerConfig -c DefaultCluster").await.out;
+    all.extend(settings.lines().filter(|line| line.starts_with("maxMessageSize ")).take(1).map(Value::from));
+    for server in site.name_servers.split(';') {
+        for (namespace, key) in
+            [("Team", "owner"), ("ORDER_TOPIC_CONFIG", "Ordered"), ("ORDER_TOPIC_CONFIG", "Gone")]
+        {
+            let query = request(RequestCode::GetKvConfig, &[("namespace", namespace), ("key", key)]);
+            all.push(Peer::new(server).call(query).await.ext_fields.get("value").into());
+        }
+    }
+    let printed = site.admin("printMsg -t T").await.out;
+    all.extend(
+        printed.lines().filter_map(|line| line.split_once("BODY:")).map(|(_, body)| Value::from(body)),
+    );
+    all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_has_lost_all_disks_shows_the_same_state_after_its_restore() {
+    let _others = beside_others().await;
+    let mut site = Site::start().await;
+    for line in [
+        "updateTopic -c DefaultCluster -t Ordered -r 2 -w 2 -o true -a +message.type=FIFO,+retention.ms=86400000",
+        "updateOrderConf -m put -t Ordered -v broker-b:2;broker-a:1",
+        "updateOrderConf -m put -t Gone -v broker-a:1",
+        "updateOrderConf -m delete -t Gone",
+        "updateKvConfig -s Team -k owner -v shop",
+        "updateStaticTopic -c DefaultCluster -t Static -qn 4",
+        "updateSubGroup -c DefaultCluster -g G -o true -r 3",
+        "createUser -c DefaultCluster -u shop -p hunter2-shop",
+        "createAcl -c DefaultCluster -s User:shop -r Topic:T -a Pub -d Allow",
+        "updateQuota -c DefaultCluster -t T --sendRate 500",
+        "updateBrokerConfig -c DefaultCluster -k maxMessageSize -v 100000",
+    ] {
+        site.ok(line).await;
+    }
+    site.send_to_all("first").await;
+    site.ok("resetOffsetByTime -g G -t T -s -1").await;
+    site.ok("pauseGroup -g G -t T").await;
+    site.send_to_all("second").await;
+    let before = observe(&site).await;
+    let text = Value::from(before.clone()).to_string();
+    for part in ["broker-b:2;broker-a:1", "\"shop\"", "PAUSED", "100000", "second", "sendRate"] {
+        assert!(text.contains(part) && !before[..7].contains(&Value::Null), "{part}: {text}");
+    }
+    // A name server that has lost its files gets the KV config from the logs, which therefore have it.
+    site.servers[0][1].kill();
+    Disk::real().remove_folder(&site.path(HOSTS[0]).join("namesrv")).unwrap();
+    site.servers[0][1] = site.start_server(HOSTS[0], MQNAMESRV, "namesrv.conf");
+    site.ok("health -g broker-a,broker-b --wait 120").await;
+    wait("the first name server has the KV config", async || (observe(&site).await == before).then_some(()))
+        .await;
+    Disk::real().make_folder(&site.path("backup")).unwrap();
+    site.ok("backup --to backup").await;
+
+    site.servers.iter_mut().flatten().for_each(ChildProcess::kill);
+    for host in HOSTS {
+        for directory in ["namesrv", GROUPS[0], GROUPS[1]] {
+            Disk::real().remove_folder(&site.path(host).join(directory)).unwrap();
+        }
+    }
+    let name_servers = HOSTS.map(|host| site.start_server(host, MQNAMESRV, "namesrv.conf"));
+    wait("a name server", async || site.admin("topicList").await.is_success().then_some(())).await;
+    site.ok(&format!("restoreGroup -c {}/broker.conf --from backup", HOSTS[0])).await;
+    let mut brokers = vec![site.start_server(HOSTS[0], MQBROKER, "broker.conf")];
+    site.ok("health -g broker-a,broker-b --wait 120").await;
+    for host in &HOSTS[1..] {
+        brokers.push(site.start_server(host, MQBROKER, "broker.conf"));
+        site.ok(&format!("joinGroup -c {host}/broker.conf")).await;
+    }
+    site.ok("health -g broker-a,broker-b --wait 120").await;
+    let has_kv = async || observe(&site).await.iter().filter(|value| *value == "shop").count() == HOSTS.len();
+    wait("all name servers have the KV config", async || has_kv().await.then_some(())).await;
+    assert_eq!(observe(&site).await, before);
+    drop((brokers, name_servers));
 }

@@ -196,7 +196,7 @@ def rotate_secrets(cluster: Setup) -> None:
 def back_up_and_restore_topic(cluster: Setup) -> None:
     with cluster.unnoticed():
         sent = cluster.send_to_each_group("Invoices", "before")
-        cluster.run(f"{MQADMIN} deleteTopic -c DefaultCluster -t Invoices")
+        cluster.run(f"{MQADMIN} deleteTopic -c DefaultCluster -t Invoices --allowLoss")
         assert cluster.follow("Use a bucket", "raftStatus").count("the archive is") == 3
         dry_run = section("Back up and restore").command("restoreTopic") + " --dry-run"
         wait_for("the archive", lambda: cluster.control.attempt(dry_run).stdout.count("before its deletion") == 3)

@@ -180,7 +180,7 @@ def back_up_and_restore(hosts):
     point = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     time.sleep(1)
     first.send("Kept", "after")
-    first.run("mqadmin deleteTopic -c DefaultCluster -t Orders; chown quorate /mnt/backup")
+    first.run("mqadmin deleteTopic -c DefaultCluster -t Orders --allowLoss; chown quorate /mnt/backup")
     backup.show(first, "--to")
     backup.show(first, "--verify")
 

@@ -18,7 +18,7 @@ use crate::server::quotas::body;
 const HOUR_MS: i64 = 3_600_000;
 
 /// Starts `broker-a` as a Raft group, and `broker-b` as a single broker with the same name server and clock.
-async fn two_groups(settings: &[&str]) -> (InProcessCluster, InProcessCluster) {
+pub(super) async fn two_groups(settings: &[&str]) -> (InProcessCluster, InProcessCluster) {
     let mut a = InProcessCluster::prepare(3, settings).await;
     a.clock = Clock::wrong();
     a.start_stopped().await;
@@ -30,12 +30,12 @@ async fn two_groups(settings: &[&str]) -> (InProcessCluster, InProcessCluster) {
     (a, b)
 }
 
-fn command(cluster: &InProcessCluster, line: &str) -> Mqadmin {
+pub(super) fn command(cluster: &InProcessCluster, line: &str) -> Mqadmin {
     cluster.mqadmin(line).signed_by(ADMIN, "hunter2-admin")
 }
 
 /// Returns the output and the warnings.
-async fn succeeds(cluster: &InProcessCluster, line: &str) -> String {
+pub(super) async fn succeeds(cluster: &InProcessCluster, line: &str) -> String {
     command(cluster, line).await.succeeded().printed()
 }
 
@@ -46,7 +46,7 @@ async fn perm(cluster: &InProcessCluster, topic: &str, group: &str) -> Option<i3
     route.queue_datas.iter().find(|queues| queues.broker_name == group).map(|queues| queues.perm.0)
 }
 
-async fn await_perm(cluster: &InProcessCluster, topic: &str, group: &str, expected: i32) {
+pub(super) async fn await_perm(cluster: &InProcessCluster, topic: &str, group: &str, expected: i32) {
     let what = format!("permission {expected} for {topic} in {group}");
     wait(&what, async || (perm(cluster, topic, group).await == Some(expected)).then_some(())).await;
 }
@@ -124,8 +124,6 @@ async fn a_new_group_gets_users_and_consumers_before_it_gets_producers() {
     assert!(
         !succeeds(&a, &format!("copyUser -f {} -t {}", old.address, new.address)).await.contains("inner")
     );
-    let resized = succeeds(&a, "updateTopic -c DefaultCluster -t T").await;
-    assert!(resized.contains("had 3 read and 2 write queues in broker-b"), "{resized}");
     b.stop().await;
     a.stop().await;
 }

@@ -1,7 +1,9 @@
 //! The programs that operators run: `mqadmin`, `up`, `bench`, `demo` and the console.
 
 mod admin;
+mod apply;
 mod bench;
+mod changes;
 mod chaos;
 mod command_line;
 mod console;

@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow};
 use quorate_protocol::remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
 
 use super::options::Where;
-use super::user::{Transfer, change, first, lists};
+use super::user::{ChangeTarget, Transfer, change, first, lists};
 use crate::client::Session;
 use crate::ops::access::{Change, Entry, Filter};
 use crate::program::Output;
@@ -13,7 +13,7 @@ use crate::program::Output;
 #[derive(Debug, clap::Args)]
 pub(super) struct PutAcl {
     #[command(flatten)]
-    target: Where,
+    target: ChangeTarget,
     /// Subject: User:NAME
     #[arg(short = 's', long)]
     subject: String,
@@ -33,11 +33,11 @@ pub(super) struct PutAcl {
 
 impl PutAcl {
     pub(super) async fn create(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        change(session, &self.target, Change::CreateAcl(&self.acl()), "create acl", out).await
+        change(session, &self.target, Change::CreateAcl(self.acl()), "create acl", out).await
     }
 
     pub(super) async fn update(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        change(session, &self.target, Change::UpdateAcl(&self.acl()), "update acl", out).await
+        change(session, &self.target, Change::UpdateAcl(self.acl()), "update acl", out).await
     }
 
     fn acl(&self) -> AclInfo {
@@ -57,7 +57,7 @@ impl PutAcl {
 #[derive(Debug, clap::Args)]
 pub(super) struct DeleteAcl {
     #[command(flatten)]
-    target: Where,
+    target: ChangeTarget,
     /// Subject: User:NAME
     #[arg(short = 's', long)]
     subject: String,
@@ -73,14 +73,16 @@ fn resource(text: &str) -> Result<String, &'static str> {
 
 impl DeleteAcl {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let subject = self.subject.trim();
+        let deletion = |resource| Change::DeleteAcl {
+            subject: self.subject.trim().to_owned(),
+            resource,
+            policy_type: None,
+        };
         if self.resources.is_empty() {
-            let whole = Change::DeleteAcl { subject, resource: None };
-            return change(session, &self.target, whole, "delete acl", out).await;
+            return change(session, &self.target, deletion(None), "delete acl", out).await;
         }
         for resource in &self.resources {
-            let entries = Change::DeleteAcl { subject, resource: Some(resource) };
-            change(session, &self.target, entries, "delete acl", out).await?;
+            change(session, &self.target, deletion(Some(resource.clone())), "delete acl", out).await?;
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct DryRun {
-    /// Show what the command would delete or skip, and change nothing
+    /// Show what the command would do, and change nothing
     #[arg(long = "dry-run", alias = "dryRun")]
     pub(super) dry_run: bool,
 }

@@ -1,212 +1,21 @@
-//! `updateSubGroup`, `deleteSubGroup`, `consumerProgress`.
+//! `consumerProgress`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
-use quorate_base::model::{ExponentialRetryPolicy, Group, SubscriptionGroupConfig, Topic};
+use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::body::{ConsumeStats, ConsumeType, GroupTotals, OnlineConsumers};
 use quorate_protocol::remoting::{ResponseCode, version};
 use serde::Serialize;
 use serde_json::json;
 
-use super::effect::{DryRun, Effect};
-use super::java::{java_map, java_name};
-use super::json_input;
-use super::options::Where;
+use super::java::java_name;
 use super::time::timestamp_s;
-use super::topic::parse_attributes;
 use crate::client::require_up;
-use crate::client::{Session, is_refused, only};
-use crate::ops::consumers::{clients_of_queues, connections, consume_stats, consume_stats_in, totals_in};
-use crate::ops::{group, topic};
+use crate::client::{Session, is_refused};
+use crate::ops::consumers::{clients_of_queues, connections, consume_stats, totals_in};
 use crate::program::{Output, front};
 use quorate_protocol::remoting::body::BrokerData;
-
-/// Options of `updateSubGroup`.
-#[derive(Debug, clap::Args)]
-pub(super) struct UpdateSubGroup {
-    #[command(flatten)]
-    target: Where,
-    /// Consumer group name
-    #[arg(short = 'g', long = "groupName")]
-    group: String,
-    /// Allow the group to consume [default: true]
-    #[arg(short = 's', long = "consumeEnable")]
-    consume_enable: Option<bool>,
-    /// Allow the group to start from the earliest offset [default: false]
-    #[arg(short = 'm', long = "consumeFromMinEnable")]
-    consume_from_min_enable: Option<bool>,
-    /// Allow the group to consume in broadcast mode [default: false]
-    #[arg(short = 'd', long = "consumeBroadcastEnable")]
-    consume_broadcast_enable: Option<bool>,
-    /// Mark the group as consuming in order [default: false]
-    #[arg(short = 'o', long = "consumeMessageOrderly")]
-    consume_message_orderly: Option<bool>,
-    /// Number of queues of the group's retry topic [default: 1]
-    #[arg(short = 'q', long = "retryQueueNums")]
-    retry_queue_nums: Option<i32>,
-    /// Maximum number of retries before a message moves to the dead-letter queue [default: 16]
-    #[arg(short = 'r', long = "retryMaxTimes")]
-    retry_max_times: Option<i32>,
-    /// Retry policy as JSON, for example {"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,5000]}}
-    #[arg(short = 'p', long = "groupRetryPolicy")]
-    group_retry_policy: Option<String>,
-    /// ID of the broker that the group consumes from [default: 0, the master]
-    #[arg(short = 'i', long = "brokerId")]
-    broker_id: Option<i64>,
-    /// ID of the broker that lagging consumers are redirected to [default: 1]
-    #[arg(short = 'w', long = "whichBrokerWhenConsumeSlowly")]
-    which_broker_when_consume_slowly: Option<i64>,
-    /// Notify the group's consumers when a consumer joins or leaves [default: true]
-    #[arg(short = 'a', long = "notifyConsumerIdsChanged")]
-    notify_consumer_ids_changed: Option<bool>,
-    /// Attribute changes, comma-separated: +key=value sets one, -key removes one
-    #[arg(long = "attributes", allow_hyphen_values = true)]
-    attributes: Option<String>,
-}
-
-impl UpdateSubGroup {
-    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let config = self.config(out)?;
-        let masters = self.target.masters(session, out).await?;
-        let updated = group::update(session, &masters, &config, out).await;
-        for address in &updated {
-            out.line(format_args!("create subscription group to {address} success."))?;
-        }
-        out.line(describe(&config))?;
-        out.json(&json!({ "group": config, "updated": updated }))
-    }
-
-    /// Returns the settings that are sent; what is not given has the default of Java's tool.
-    fn config(&self, out: &mut Output<'_>) -> Result<SubscriptionGroupConfig> {
-        let default = SubscriptionGroupConfig::new(Group::new(self.group.trim()));
-        let policy =
-            self.group_retry_policy.as_deref().map(|text| json_input::parse(text, "--groupRetryPolicy", out));
-        let policy = policy.transpose()?;
-        Ok(SubscriptionGroupConfig {
-            attributes: parse_attributes(self.attributes.as_deref().unwrap_or_default())?,
-            broker_id: self.broker_id.unwrap_or(default.broker_id),
-            consume_broadcast_enable: self.consume_broadcast_enable.unwrap_or(false),
-            consume_enable: self.consume_enable.unwrap_or(default.consume_enable),
-            consume_from_min_enable: self.consume_from_min_enable.unwrap_or(false),
-            consume_message_orderly: self.consume_message_orderly.unwrap_or(default.consume_message_orderly),
-            group_retry_policy: policy.or(default.group_retry_policy),
-            notify_consumer_ids_changed_enable: self
-                .notify_consumer_ids_changed
-                .unwrap_or(default.notify_consumer_ids_changed_enable),
-            retry_max_times: self.retry_max_times.unwrap_or(default.retry_max_times),
-            retry_queue_nums: self.retry_queue_nums.unwrap_or(default.retry_queue_nums),
-            which_broker_when_consume_slowly: self
-                .which_broker_when_consume_slowly
-                .unwrap_or(default.which_broker_when_consume_slowly),
-            ..default
-        })
-    }
-}
-
-/// Writes a group as Java's `SubscriptionGroupConfig.toString`.
-fn describe(config: &SubscriptionGroupConfig) -> String {
-    let fields = fields(config).map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("null")));
-    format!("SubscriptionGroupConfig{{{}}}", fields.join(", "))
-}
-
-/// Returns the fields of a group in the order and the notation of Java's `SubscriptionGroupConfig`.
-pub(super) fn fields(config: &SubscriptionGroupConfig) -> [(&'static str, Option<String>); 15] {
-    let or_null = |text: Option<String>| text.unwrap_or_else(|| "null".into());
-    let policy = config.group_retry_policy.as_ref().map(|policy| {
-        let exponential = policy.exponential_retry_policy.as_ref().map(|growing| {
-            let ExponentialRetryPolicy { initial, max, multiplier } = growing;
-            format!("ExponentialRetryPolicy{{initial={initial}, max={max}, multiplier={multiplier}}}")
-        });
-        let customized = policy.customized_retry_policy.as_ref();
-        let customized = customized.map(|given| format!("CustomizedRetryPolicy{{next={:?}}}", given.next));
-        format!(
-            "GroupRetryPolicy{{type={}, exponentialRetryPolicy={}, customizedRetryPolicy={}}}",
-            policy.kind,
-            or_null(exponential),
-            or_null(customized)
-        )
-    });
-    let text = |value: &dyn std::fmt::Display| Some(value.to_string());
-    let subscriptions = config.subscription_data_set.as_ref().map(|set| json!(set).to_string());
-    [
-        ("groupName", text(&config.group_name)),
-        ("consumeEnable", text(&config.consume_enable)),
-        ("consumeFromMinEnable", text(&config.consume_from_min_enable)),
-        ("consumeBroadcastEnable", text(&config.consume_broadcast_enable)),
-        ("consumeMessageOrderly", text(&config.consume_message_orderly)),
-        ("retryQueueNums", text(&config.retry_queue_nums)),
-        ("retryMaxTimes", text(&config.retry_max_times)),
-        ("groupRetryPolicy", policy),
-        ("brokerId", text(&config.broker_id)),
-        ("whichBrokerWhenConsumeSlowly", text(&config.which_broker_when_consume_slowly)),
-        ("notifyConsumerIdsChangedEnable", text(&config.notify_consumer_ids_changed_enable)),
-        ("groupSysFlag", text(&config.group_sys_flag)),
-        ("consumeTimeoutMinute", text(&config.consume_timeout_minute)),
-        ("subscriptionDataSet", subscriptions),
-        ("attributes", Some(java_map(&config.attributes))),
-    ]
-}
-
-/// Options of `deleteSubGroup`.
-#[derive(Debug, clap::Args)]
-pub(super) struct DeleteSubGroup {
-    #[command(flatten)]
-    target: Where,
-    /// Consumer group name
-    #[arg(short = 'g', long = "groupName")]
-    group: String,
-    /// Also delete the group's consumer offsets [default: false]
-    #[arg(short = 'r', long = "removeOffset")]
-    remove_offset: Option<bool>,
-    #[command(flatten)]
-    mode: DryRun,
-}
-
-impl DeleteSubGroup {
-    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let group = Group::new(self.group.trim());
-        let clean_offset = self.remove_offset.unwrap_or(false);
-        let masters = self.target.all_masters(session, out).await?;
-        let cluster = self.target.cluster.as_deref().filter(|_| self.target.broker.is_none()).map(str::trim);
-        let count = async {
-            let (mut offsets, mut messages) = (0, json!({}));
-            for address in masters.iter().filter(|_| clean_offset) {
-                offsets += consume_stats_in(session, &only(address), &group, None).await?.offset_table.len();
-            }
-            let mut lines = vec![match clean_offset {
-                true => format!("deletes group {group} with its offsets in {offsets} queues"),
-                false => format!("deletes group {group}, and keeps its offsets"),
-            }];
-            for topic in [Topic::retry_of(&group), Topic::dlq_of(&group)].iter().filter(|_| cluster.is_some())
-            {
-                if let Some(count) = topic::count_messages(session, &masters, topic).await? {
-                    lines.push(format!("deletes topic {topic} with {count} messages"));
-                    messages[topic.as_str()] = count.into();
-                }
-            }
-            Ok(Effect {
-                lines,
-                document: json!({ "group": group, "offsets": offsets, "messages": messages }),
-            })
-        };
-        let execute = async |out: &mut Output<'_>| {
-            let deleted = group::delete(session, cluster, &masters, &group, clean_offset, out).await?;
-            for address in &deleted {
-                match cluster {
-                Some(cluster) => out.line(format_args!(
-                    "delete subscription group [{group}] from broker [{address}] in cluster [{cluster}] success."
-                ))?,
-                None => out.line(format_args!(
-                    "delete subscription group [{group}] from broker [{address}] success."
-                ))?,
-            }
-            }
-            out.json(&json!({ "group": group, "deletedFrom": deleted }))
-        };
-        self.mode.run(out, Box::pin(count), execute).await
-    }
-}
 
 /// Options of `consumerProgress`.
 #[derive(Debug, clap::Args)]

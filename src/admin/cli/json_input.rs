@@ -1,8 +1,8 @@
-//! Reads JSON that an operator wrote. Errors name the line and the field, and unknown fields are reported.
+//! Reads JSON that an operator wrote. Errors name the line and the field, and an unknown field is an error.
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use quorate_base::env::{Disk, decode_json};
 use quorate_protocol::remoting::json::{self, Note, Place};
 use serde::de::DeserializeOwned;
@@ -24,11 +24,14 @@ pub(super) fn parse<T: DeserializeOwned>(text: &str, source: &str, out: &mut Out
         })?;
     for (Place { line, field }, note) in skipped {
         let field = field.unwrap_or_default();
-        let warning = match note {
-            Note::UnknownField => format!("unknown field \"{field}\" is ignored; check its spelling"),
-            Note::Overridden => format!("field \"{field}\" is ignored, because the object repeats it"),
-        };
-        out.notice(format_args!("{source}, line {line}: {warning}"));
+        match note {
+            Note::UnknownField => {
+                bail!("{source}, line {line}: unknown field \"{field}\"; check its spelling")
+            }
+            Note::Overridden => out.notice(format_args!(
+                "{source}, line {line}: field \"{field}\" is ignored, because the object repeats it"
+            )),
+        }
     }
     Ok(value)
 }

@@ -1,12 +1,15 @@
 //! `mqadmin`: Apache RocketMQ's command names, flags and columns, plus `--output json`, exit codes and commands for Raft
 //! groups. `table.rs` lists the commands. The other files hold their options and print their results.
 //!
-//! Exit codes: 0 success, 1 a server rejected a request or was unreachable, 2 invalid command line.
+//! Exit codes: 0 success, 1 a server rejected a request or was unreachable, 2 invalid command line, 3 a dry run of
+//! `apply` has found differences.
 
 mod acl;
 mod allocate;
+mod apply;
 mod backup;
 mod broker;
+mod change;
 mod charset;
 mod claim;
 mod cleanup;
@@ -67,6 +70,7 @@ mod tier_check;
 mod tier_pins;
 mod time;
 mod topic;
+mod topic_config;
 mod trace;
 mod transactions;
 mod upgrade;

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use crate::client::Session;
+use crate::ops::change::Scope;
 use crate::program::Output;
 
 /// One broker, or a cluster.
@@ -40,12 +41,15 @@ impl Where {
         }
     }
 
-    /// Like [`Self::masters`], but fails unless each group has one.
-    pub(super) async fn all_masters(&self, session: &Session, out: &mut Output<'_>) -> Result<Vec<String>> {
-        match &self.cluster {
-            Some(cluster) if self.broker.is_none() => session.all_masters(cluster.trim()).await,
-            _ => self.masters(session, out).await,
-        }
+    /// Returns the broker groups that a change covers.
+    pub(super) async fn scope(&self, session: &Session, out: &mut Output<'_>) -> Result<Scope> {
+        warn_of_ignored_cluster(self.broker.as_ref(), self.cluster.as_ref(), out);
+        Ok(match &self.broker {
+            Some(address) => Scope::of_broker(session, address.trim()).await,
+            None => Scope::of_cluster(
+                &session.groups_of(self.cluster.as_deref().unwrap_or_default().trim()).await?,
+            ),
+        })
     }
 
     /// Returns the broker that is named, or all brokers of the cluster.

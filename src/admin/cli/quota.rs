@@ -3,10 +3,13 @@
 use anyhow::Result;
 use quorate_base::model::quota::{DEFAULT, Kind, Measure, QuotaChange, Setting};
 use quorate_protocol::remoting::body::{BrokerData, Throttled};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::change::no_count;
+use super::effect::DryRun;
 use super::options::Where;
 use crate::client::{Session, only};
+use crate::ops::change::{Change, Plan};
 use crate::ops::quota::{self, GroupQuotas};
 use crate::program::Output;
 
@@ -62,6 +65,8 @@ pub(super) struct UpdateQuota {
     /// Bytes consumed per second
     #[arg(long = "consumeByteRate", value_name = "RATE")]
     consume_byte_rate: Option<Setting>,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl UpdateQuota {
@@ -71,8 +76,8 @@ impl UpdateQuota {
         let rates =
             Measure::ALL.into_iter().zip(settings).filter_map(|(measure, setting)| Some((measure, setting?)));
         let change = QuotaChange { kind, name, rates: rates.collect() };
-        let updated = change_all(session, &self.target, &change, "update", out).await?;
-        out.json(&json!({ "kind": kind, "name": change.name, "rates": change.rates, "updated": updated }))
+        let document = json!({ "kind": kind, "name": change.name, "rates": change.rates });
+        change_all(session, (&self.target, self.mode), change, ("update", document), out).await
     }
 }
 
@@ -84,39 +89,36 @@ pub(super) struct DeleteQuota {
     target: Where,
     #[command(flatten)]
     subject: Subject,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl DeleteQuota {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let (kind, name) = self.subject.required();
         let change = QuotaChange::deleting(kind, name);
-        let updated = change_all(session, &self.target, &change, "delete", out).await?;
-        out.json(&json!({ "kind": kind, "name": change.name, "updated": updated }))
+        let document = json!({ "kind": kind, "name": change.name });
+        change_all(session, (&self.target, self.mode), change, ("delete", document), out).await
     }
 }
 
-/// Returns the brokers that have committed the change.
 async fn change_all(
     session: &Session,
-    target: &Where,
-    change: &QuotaChange,
-    verb: &str,
+    (target, mode): (&Where, DryRun),
+    change: QuotaChange,
+    (verb, mut document): (&str, Value),
     out: &mut Output<'_>,
-) -> Result<Vec<String>> {
-    let mut updated = Vec::new();
-    for address in target.all_masters(session, out).await? {
-        let Some(warning) = out.or_problem(quota::change(session, &address, change).await) else { continue };
-        if let Some(warning) = warning {
-            out.notice(format_args!("{address}: {warning}"));
+) -> Result<()> {
+    let subject = format!("{} {}", change.kind.name(), change.name);
+    let plan = Plan::of(session, target.scope(session, out).await?, Change::Quota(change)).await?;
+    let report = async |updated: &[String], out: &mut Output<'_>| {
+        for address in updated {
+            out.line(format_args!("{verb} quota of {subject} on {address} success."))?;
         }
-        out.line(format_args!(
-            "{verb} quota of {} {} on {address} success.",
-            change.kind.name(),
-            change.name
-        ))?;
-        updated.push(address);
-    }
-    Ok(updated)
+        document["updated"] = json!(updated);
+        out.json(&document)
+    };
+    mode.apply(session, (&plan, &[]), out, no_count(), report).await
 }
 
 /// Options of `listQuota`.

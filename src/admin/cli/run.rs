@@ -11,7 +11,7 @@ use super::inapplicable;
 use super::parser::{Stop, guesses, parse};
 use super::table::{OFFLINE, SUBJECTS};
 use crate::client::Session;
-use crate::program::{FAILED, Output, USAGE, complain, escape};
+use crate::program::{DIFFERS, FAILED, Output, USAGE, complain, escape};
 
 /// Runs `mqadmin` with the arguments of a process, the program's name first, and writes to its outputs.
 pub fn main(args: Vec<OsString>) -> ExitCode {
@@ -80,6 +80,7 @@ pub(super) async fn run(
     let code = match (output.all_well(), output.is_closed_pipe()) {
         (false, _) => FAILED,
         (true, true) => CLOSED_PIPE,
+        (true, false) if output.has_differences() => DIFFERS,
         (true, false) => 0,
     };
     for complaint in output.take_complaints() {

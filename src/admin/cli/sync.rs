@@ -6,6 +6,7 @@ use anyhow::Result;
 use quorate_base::model::Topic;
 use serde_json::json;
 
+use super::change::{AllowLoss, with_remedy};
 use crate::client::{Session, some_names};
 use crate::ops::sync::{Plan, Reorder};
 use crate::program::Output;
@@ -37,6 +38,8 @@ pub(super) struct SyncGroup {
     /// Do not copy the ordered topics whose keys would move to other queues
     #[arg(long = "skipOrdered")]
     skip_ordered: bool,
+    #[command(flatten)]
+    loss: AllowLoss,
 }
 
 impl SyncGroup {
@@ -58,7 +61,7 @@ impl SyncGroup {
             out.line(format_args!("Skipped ordered topics: {}", some_names(&names)))?;
         }
         if !self.dry_run {
-            plan.prepare(session).await?;
+            plan.prepare(session, self.loss.danger()).await.map_err(with_remedy)?;
             if self.grace > 0 && !plan.opened().is_empty() {
                 out.line(format_args!("Waiting {} s for consumers to find the new queues.", self.grace))?;
                 tokio::time::sleep(Duration::from_secs(self.grace.into())).await;

@@ -7,11 +7,11 @@ use super::offline::{convert, promote, restore};
 use super::parser::{self, Row, Running, Subject};
 use super::recover::{join_group, restore_group, restore_topic};
 use super::{
-    acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
+    acl, allocate, apply, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, create_secrets, dead_letters, drain, explain, export, group, group_config, ha, health,
     history, leaders, lite, maintenance, message, message_history, migrate, namesrv, offset, order_conf,
     print, producer, query_cq, quota, raft, retention, rolling_restart, send, send_latency, standby,
-    static_topic, stats, sync, tier_pins, topic, trace, transactions, upgrade, user,
+    static_topic, stats, sync, tier_pins, topic, topic_config, trace, transactions, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -39,15 +39,15 @@ macro_rules! commands {
 commands! {
     "Topic commands" {
         /// Create or update a topic
-        updateTopic => topic::UpdateTopic::run,
+        updateTopic => topic_config::UpdateTopic::run,
         /// Create or update the topics listed in a JSON file
-        updateTopicList => topic::UpdateTopicList::run,
+        updateTopicList => topic_config::UpdateTopicList::run,
         /// Update the read and write permissions of a topic
-        updateTopicPerm => topic::UpdateTopicPerm::run,
+        updateTopicPerm => topic_config::UpdateTopicPerm::run,
         /// Create a static topic, or add logical queues to it
         updateStaticTopic => static_topic::UpdateStaticTopic::run,
         /// Delete a topic from brokers and name servers
-        deleteTopic => topic::DeleteTopic::run,
+        deleteTopic => topic_config::DeleteTopic::run,
         /// Hide the messages of a topic, or those stored before a time, without erasing them from disk
         purgeTopic => history::PurgeTopic::run,
         /// List topics
@@ -62,6 +62,12 @@ commands! {
         topicClusterList => topic::TopicClusterList::run,
         /// Show, set or delete the queue layout of an ordered topic on the name servers
         updateOrderConf => order_conf::UpdateOrderConf::run,
+    }
+    "Manifest commands" {
+        /// Bring topics, consumer groups, users, ACLs and quotas to the state of a YAML file
+        apply => apply::Apply::run,
+        /// Print the topics, consumer groups, users, ACLs and quotas as a YAML file for apply
+        export => apply::Export::run,
     }
     "Health and status commands" {
         /// Check that all broker groups are available and fully replicated; can wait until they are
@@ -139,11 +145,11 @@ commands! {
     }
     "Consumer group commands" {
         /// Create or update a consumer group
-        updateSubGroup => group::UpdateSubGroup::run,
+        updateSubGroup => group_config::UpdateSubGroup::run,
         /// Create or update the consumer groups listed in a JSON file
         updateSubGroupList => group_config::UpdateSubGroupList::run,
         /// Delete a consumer group; with -c, also delete its retry and dead-letter topics
-        deleteSubGroup => group::DeleteSubGroup::run,
+        deleteSubGroup => group_config::DeleteSubGroup::run,
         /// Show the configuration of a consumer group
         getConsumerConfig => group_config::GetConsumerConfig::run,
         /// Stop the deliveries of one topic to a consumer group, without errors in its consumers

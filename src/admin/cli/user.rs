@@ -1,17 +1,18 @@
 //! `createUser`, `updateUser`, `deleteUser`, `getUser`, `listUser`, `copyUser`.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use quorate_base::env::{Disk, decode_text, is_malformed};
+use anyhow::{Result, anyhow, ensure};
 use quorate_protocol::remoting::body::UserInfo;
 
+use super::change::no_count;
+use super::effect::DryRun;
 use super::options::Where;
 use crate::client::{Session, only};
 use crate::ops::access::{self, Change, Entry, Filter, MASK};
 use crate::ops::broker::group_state;
+use crate::ops::change::{self as path, Danger, Plan};
 use crate::program::Output;
 
 /// A password, which need not appear on the command line.
@@ -30,18 +31,7 @@ impl Password {
     fn read(self) -> Result<Option<String>> {
         let text = match (self.password, self.password_file) {
             (Some(password), _) => password,
-            (None, Some(file)) => {
-                let bytes = if file.as_os_str() == "-" {
-                    io::stdin().lock().split(b'\n').next().transpose().map(Option::unwrap_or_default)
-                } else {
-                    Disk::real().read(&file)
-                };
-                let bytes = bytes.with_context(|| format!("read {}", file.display()))?;
-                let text = decode_text(&bytes).with_context(|| format!("read {}", file.display()))?;
-                let line = text.lines().next().unwrap_or_default().to_owned();
-                ensure!(!is_malformed(&line), "the password in {} is not valid UTF-8", file.display());
-                line
-            }
+            (None, Some(file)) => access::read_password(&file)?,
             (None, None) => return Ok(None),
         };
         ensure!(!text.trim().is_empty(), "the password is empty");
@@ -54,7 +44,7 @@ impl Password {
 #[command(group = clap::ArgGroup::new("secret").required(true).args(["password", "password_file"]))]
 pub(super) struct CreateUser {
     #[command(flatten)]
-    target: Where,
+    target: ChangeTarget,
     /// User name, which clients use as their access key
     #[arg(short = 'u', long)]
     username: String,
@@ -73,7 +63,7 @@ impl CreateUser {
             user_type: self.user_type,
             user_status: None,
         };
-        change(session, &self.target, Change::CreateUser(&user), "create user", out).await
+        change(session, &self.target, Change::CreateUser(user), "create user", out).await
     }
 }
 
@@ -83,7 +73,7 @@ impl CreateUser {
     .args(["password", "password_file", "user_type", "user_status"]))]
 pub(super) struct UpdateUser {
     #[command(flatten)]
-    target: Where,
+    target: ChangeTarget,
     /// User name
     #[arg(short = 'u', long)]
     username: String,
@@ -105,7 +95,7 @@ impl UpdateUser {
             user_type: self.user_type,
             user_status: self.user_status,
         };
-        change(session, &self.target, Change::UpdateUser(&user), "update user", out).await
+        change(session, &self.target, Change::UpdateUser(user), "update user", out).await
     }
 }
 
@@ -113,7 +103,7 @@ impl UpdateUser {
 #[derive(Debug, clap::Args)]
 pub(super) struct DeleteUser {
     #[command(flatten)]
-    target: Where,
+    target: ChangeTarget,
     /// User name
     #[arg(short = 'u', long)]
     username: String,
@@ -121,7 +111,8 @@ pub(super) struct DeleteUser {
 
 impl DeleteUser {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        change(session, &self.target, Change::DeleteUser(self.username.trim()), "delete user", out).await
+        change(session, &self.target, Change::DeleteUser(self.username.trim().to_owned()), "delete user", out)
+            .await
     }
 }
 
@@ -255,22 +246,35 @@ fn print(users: &mut [UserInfo], shows_passwords: bool, out: &mut Output<'_>) ->
     Ok(())
 }
 
+#[derive(Debug, clap::Args)]
+pub(super) struct ChangeTarget {
+    #[command(flatten)]
+    brokers: Where,
+    #[command(flatten)]
+    mode: DryRun,
+}
+
 /// Applies a change on masters and slaves, and prints the result.
 pub(super) async fn change(
     session: &Session,
-    target: &Where,
-    change: Change<'_>,
+    target: &ChangeTarget,
+    change: Change,
     what: &str,
     out: &mut Output<'_>,
 ) -> Result<()> {
-    let addresses = target.members(session, out).await?;
-    // A group that misses a revocation would still admit the user when it returns.
-    anyhow::ensure!(out.all_well(), "nothing was changed; use -b HOST:PORT to change a single broker group");
-    let done = access::apply(session, &addresses, change, out).await;
-    for address in &done {
-        out.line(format_args!("{what} to {address} success."))?;
-    }
-    out.json(&serde_json::json!({ "brokers": done }))
+    let scope = target.brokers.scope(session, out).await?;
+    scope
+        .require_all()
+        .map_err(|error| anyhow!("{error}; or use -b HOST:PORT to change a single broker group"))?;
+    let plan = Plan::of(session, scope, path::Change::Access(change)).await?;
+    let report = async |done: &[String], out: &mut Output<'_>| {
+        for address in done {
+            out.line(format_args!("{what} to {address} success."))?;
+        }
+        out.json(&serde_json::json!({ "brokers": done }))
+    };
+    // The command line names the user, also if it is the caller.
+    target.mode.apply(session, (&plan, &[Some(Danger::LockOut)]), out, no_count(), report).await
 }
 
 /// Returns the entry from the first master that has it.

@@ -12,4 +12,4 @@ pub(crate) use problems::Problems;
 pub use replicas::master;
 pub(crate) use replicas::{Replicas, only};
 pub use session::{CALL_TIMEOUT, Session, preferred};
-pub(crate) use session::{accept, is_refused, list_or_none, require_up, route_of, some_names};
+pub(crate) use session::{accept, is_denied, is_refused, list_or_none, require_up, route_of, some_names};

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Result, anyhow};
 use quorate_client::{Error, Request, Response, request};
 use quorate_protocol::remoting::body::BrokerData;
 
@@ -62,12 +62,6 @@ impl Session {
             masters.extend(problems.or_problem(master(&group)).map(str::to_owned));
         }
         Ok(masters)
-    }
-
-    /// Like [`Self::masters`], for a deletion, which a group that misses it would undo. Fails unless each group has a master.
-    pub(crate) async fn all_masters(&self, cluster: &str) -> Result<Vec<String>> {
-        let groups = self.groups_of(cluster).await?;
-        groups.iter().map(|group| master(group).map(str::to_owned).context("nothing was changed")).collect()
     }
 
     /// Returns the masters and slaves of a cluster, or of all. A group that is down is a problem.

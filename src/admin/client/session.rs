@@ -253,6 +253,10 @@ pub(crate) fn is_refused(error: &anyhow::Error, code: ResponseCode) -> bool {
     error.downcast_ref::<Rejection>().is_some_and(|refused| refused.is(code))
 }
 
+pub(crate) fn is_denied(error: &anyhow::Error) -> bool {
+    is_refused(error, ResponseCode::NoPermission)
+}
+
 /// Returns the value of a successful response. Any other response is the error [`Rejection`].
 pub(crate) fn accept<R>(response: &Response<R>) -> Result<R> {
     response.value().map_err(explain)

@@ -9,6 +9,8 @@ use quorate_client::Rejection;
 use quorate_protocol::remoting::ResponseCode;
 use serde_json::json;
 
+use crate::ops::change::{Danger, Invalid};
+
 /// An error response: `{"error": message}`.
 #[derive(Debug, Clone)]
 pub(super) struct Error {
@@ -63,7 +65,20 @@ impl Error {
 
 impl From<anyhow::Error> for Error {
     fn from(error: anyhow::Error) -> Self {
-        Self::of_call(error.downcast_ref::<Rejection>().map(|refused| refused.code), format!("{error:#}"))
+        let message = format!("{error:#}");
+        match error.downcast_ref() {
+            Some(Invalid::Value(_)) => Self::bad_request(message),
+            Some(Invalid::Conflict(_)) => Self::conflict(message),
+            Some(Invalid::Risky { dangers, .. }) => match dangers[0] {
+                Danger::Reorder => Self::conflict(message).of_kind("reorder"),
+                Danger::Loss => Self::conflict(message).of_kind("loss"),
+                Danger::LockOut => {
+                    Self::conflict(format!("{message}; sign in as another user")).of_kind("ownUser")
+                }
+            },
+            None if error.is::<NameError>() => Self::bad_request(message).of_kind("name"),
+            None => Self::of_call(error.downcast_ref::<Rejection>().map(|refused| refused.code), message),
+        }
     }
 }
 

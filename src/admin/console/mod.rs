@@ -7,6 +7,7 @@ mod api;
 mod assets;
 mod cache;
 mod call;
+mod change;
 mod cluster;
 mod dead_letters;
 mod doctor;

@@ -7,10 +7,11 @@ use quorate_protocol::remoting::body::{BrokerData, Throttled};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::call::{Call, groups_of_cluster, masters, query_groups};
+use super::call::{Call, query_groups};
+use super::change::Consent;
 use super::error::{Error, Result};
 use super::listing::{Listing, Row, SortKey};
-use crate::client::Problems;
+use crate::ops::change::Change;
 use crate::ops::quota;
 
 /// A user, topic or consumer group that has a quota or was throttled in one broker group.
@@ -83,14 +84,5 @@ pub(super) async fn update(call: &mut Call, update: Update) -> Result<Value> {
     if change.rates.is_empty() {
         return Err(Error::bad_request("give at least one rate"));
     }
-    let session = call.session();
-    let (mut done, mut problems) = (Vec::new(), Problems::default());
-    for address in masters(&groups_of_cluster(&session, update.cluster.as_deref()).await?)? {
-        let Some(warning) = problems.or_problem(quota::change(&session, &address, &change).await) else {
-            continue;
-        };
-        call.warnings.extend(warning.map(|warning| format!("{address}: {warning}")));
-        done.push(address);
-    }
-    call.conclude(&done, problems)
+    call.change(update.cluster.as_deref(), Change::Quota(change), Consent::default()).await
 }

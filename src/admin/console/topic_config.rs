@@ -1,20 +1,19 @@
 //! Creates, configures and deletes topics.
 
 use futures_util::future::join_all;
-use quorate_base::model::{MESSAGE_TYPES, Perm, TOPIC_QUEUES_MAX, Topic, TopicConfig};
+use quorate_base::model::attributes::MESSAGE_TYPE;
+use quorate_base::model::{MESSAGE_TYPES, Perm, TOPIC_QUEUES_MAX, Topic};
 use quorate_client::request;
-use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::{BrokerData, GroupState};
+use quorate_protocol::remoting::body::BrokerData;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, NoParameters, groups_of_cluster, masters, query_groups};
+use super::call::{Call, NoParameters, query_groups};
+use super::change::Consent;
 use super::error::{Error, Result};
 use super::topics::Named;
-use crate::client::{Problems, is_refused, master};
-use crate::ops::broker::group_state_with_order;
-use crate::ops::order::is_ordered;
-use crate::ops::topic::{self, MESSAGE_TYPE, message_type};
+use crate::ops::change::{Change, DEFAULT_QUEUES, Presence, TopicPatch};
+use crate::ops::topic;
 
 /// Returns what the forms for a topic offer. A type that a broker's settings reject is omitted, if the user may read those.
 pub(super) async fn choices(call: &mut Call, _: NoParameters) -> Result<Value> {
@@ -59,160 +58,78 @@ pub(super) struct NewTopic {
     /// Per broker group.
     queues: u32,
     message_type: Option<String>,
-    cluster: Option<String>,
-}
-
-/// Creates a topic on each group of a cluster that lacks it. An existing topic is never changed, because fewer queues
-/// would hide messages.
-pub(super) async fn create(call: &mut Call, new: NewTopic) -> Result<Value> {
-    let NewTopic { name, queues, message_type, cluster } = new;
-    name.check()?;
-    check_queues("queues", queues)?;
-    let mut config = TopicConfig::new(name.clone(), queues, Perm::READ_WRITE);
-    set_message_type(&mut config, message_type.as_deref())?;
-    let session = call.session();
-    let mut groups = groups_of_cluster(&session, cluster.as_deref()).await?;
-    let existing = match session.route(&name).await {
-        Ok(route) => route.queue_datas,
-        Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Vec::new(),
-        Err(error) => return Err(error.into()),
-    };
-    groups.retain(|group| existing.iter().all(|queues| queues.broker_name != group.broker_name));
-    if groups.is_empty() {
-        return Err(
-            Error::conflict(format!("topic {name} already exists; configure it instead")).of_kind("exists")
-        );
-    }
-    let mut problems = Problems::default();
-    let addresses: Vec<_> =
-        groups.iter().filter_map(|group| problems.or_problem(master(group)).map(str::to_owned)).collect();
-    let done = topic::update(&session, &addresses, &config, &mut problems).await?;
-    call.conclude(&done, problems)?;
-    groups.retain(|group| group.broker_addrs.get(&0).is_some_and(|address| done.contains(address)));
-    let broker_names: Vec<_> = groups.iter().map(|group| &group.broker_name).collect();
-    Ok(json!({ "name": name, "brokerNames": broker_names }))
-}
-
-/// Absent fields keep their value in each broker group.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Update {
-    name: Topic,
-    read_queues: Option<u32>,
-    write_queues: Option<u32>,
-    perm: Option<i32>,
-    message_type: Option<String>,
-    /// Allows a change that moves the keys of an ordered topic to other queues.
     #[serde(default)]
     reorder: bool,
     cluster: Option<String>,
 }
 
-impl Update {
-    /// Returns the request that applies the update to the configuration in one broker group.
-    fn applied_to(&self, current: &TopicConfig, state: &GroupState) -> Result<TopicConfig> {
-        let name = &self.name;
-        // The attributes of a request are changes.
-        let mut config = TopicConfig { attributes: Default::default(), ..current.clone() };
-        set_message_type(&mut config, self.message_type.as_deref())?;
-        match self.perm {
-            Some(perm @ (0 | 2 | 4 | 6)) => {
-                config.perm = Perm(current.perm.without(Perm::READ_WRITE).0 | perm)
-            }
-            Some(perm) => return Err(Error::bad_request(format!("perm is {perm}; use 0, 2, 4 or 6"))),
-            None => {}
-        }
-        if let Some(queues) = self.read_queues {
-            config.read_queue_nums = check_queues("readQueues", queues)?;
-        }
-        if let Some(queues) = self.write_queues {
-            config.write_queue_nums = check_queues("writeQueues", queues)?;
-        }
-        let (reads, writes) = (config.read_queue_nums, config.write_queue_nums);
-        if writes > reads && self.read_queues.or(self.write_queues).is_some() {
-            return Err(Error::bad_request(format!(
-                "{writes} write queues exceed {reads} read queues, so consumers would miss messages"
-            ))
-            .of_kind("readQueues"));
-        }
-        if writes != current.write_queue_nums && current.order {
-            return Err(Error::conflict(format!(
-                "the name servers store the queue order of topic {name}; use mqadmin updateTopic -o true"
-            )));
-        }
-        let is_parent = message_type(current) == "LITE";
-        if is_parent && self.message_type.as_deref().is_some_and(|wanted| wanted != "LITE") {
-            return Err(Error::conflict(format!(
-                "topic {name} has lite topics, whose consumers would receive nothing with another type"
-            )));
-        }
-        if writes != current.write_queue_nums && (is_parent || is_ordered(current, state)) && !self.reorder {
-            return Err(Error::conflict(format!(
-                "a new number of write queues can reorder the messages of ordered topic {name}; pause its producers \
-                 until the lag is 0, and then allow the reordering"
-            )).of_kind("reorder"));
-        }
-        Ok(config)
+/// Creates a topic on each group of a cluster that lacks it, and never changes an existing one.
+pub(super) async fn create(call: &mut Call, new: NewTopic) -> Result<Value> {
+    let NewTopic { name, queues, message_type, reorder, cluster } = new;
+    name.check()?;
+    let patch =
+        TopicPatch { name: name.to_string(), queues: Some(queues), message_type, ..TopicPatch::default() };
+    let plan = call.plan(cluster.as_deref(), patch.put(Presence::Absent, queues)).await?;
+    if plan.steps.is_empty() {
+        return Err(
+            Error::conflict(format!("topic {name} already exists; configure it instead")).of_kind("exists")
+        );
     }
+    let done = call.apply(&plan, Consent { reorder, ..Consent::default() }).await?;
+    let is_done =
+        |master: &str| done["brokers"].as_array().is_some_and(|all| all.iter().any(|it| it == master));
+    let created = plan.scope.targets.iter().filter(|target| is_done(&target.master));
+    Ok(json!({ "name": name, "brokerNames": Vec::from_iter(created.map(|target| &target.name)) }))
 }
 
-/// Changes a topic in the groups of a cluster that have it. Validates the change for all of them first.
+/// Absent fields keep their value in each broker group.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub(super) struct Update {
+    name: String,
+    read_queues: Option<u32>,
+    write_queues: Option<u32>,
+    perm: Option<i32>,
+    message_type: Option<String>,
+    reorder: bool,
+    loss: bool,
+    dry_run: bool,
+    cluster: Option<String>,
+}
+
+/// Changes a topic in the groups of a cluster that have it.
 pub(super) async fn update(call: &mut Call, update: Update) -> Result<Value> {
-    let (session, name) = (call.session(), &update.name);
-    let mut groups = groups_of_cluster(&session, update.cluster.as_deref()).await?;
-    let hosts = session.route(name).await?.broker_datas;
-    groups.retain(|group| hosts.iter().any(|host| host.broker_name == group.broker_name));
-    if groups.is_empty() {
+    let Update { name, read_queues, write_queues, perm, message_type, reorder, loss, dry_run, cluster } =
+        update;
+    if let Some(perm) = perm.filter(|perm| ![0, 2, 4, 6].contains(perm)) {
+        return Err(Error::bad_request(format!("perm is {perm}; use 0, 2, 4 or 6")));
+    }
+    let patch = TopicPatch {
+        name: name.clone(),
+        read_queue_nums: read_queues,
+        write_queue_nums: write_queues,
+        perm,
+        kept_perm: Perm::INHERIT.0,
+        message_type,
+        ..TopicPatch::default()
+    };
+    let plan = call.plan(cluster.as_deref(), patch.put(Presence::Present, DEFAULT_QUEUES)).await?;
+    if plan.steps.is_empty() {
         return Err(Error::not_found(format!("topic {name} does not exist in this cluster")));
     }
-    let mut changes = Vec::new();
-    for (group, address) in groups.iter().zip(masters(&groups)?) {
-        let current = topic::config(&session, group, name).await?;
-        // Without `Get` on the cluster, only the topic's own attributes show that it is ordered.
-        let state = match update.write_queues {
-            Some(_) => group_state_with_order(&session, group).await.unwrap_or_default(),
-            None => GroupState::default(),
-        };
-        changes.push((address, update.applied_to(&current, &state)?));
-    }
-    let (mut done, mut problems) = (Vec::new(), Problems::default());
-    for (address, config) in changes {
-        done.extend(topic::update(&session, &[address], &config, &mut problems).await?);
-    }
-    call.conclude(&done, problems)
+    call.apply(&plan, Consent { reorder, loss, dry_run }).await
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Deletion {
     name: Topic,
+    #[serde(default)]
+    loss: bool,
     cluster: Option<String>,
 }
 
 /// Succeeds for an absent topic, so that a deletion that failed in part can be repeated.
-pub(super) async fn delete(call: &mut Call, Deletion { name, cluster }: Deletion) -> Result<Value> {
-    let session = call.session();
-    let groups = groups_of_cluster(&session, cluster.as_deref()).await?;
-    let cluster = groups.first().map_or("", |group| group.cluster.as_str());
-    let (masters, mut problems) = (masters(&groups)?, Problems::default());
-    let is_deleted = topic::delete(&session, cluster, &masters, &name, &mut problems).await?;
-    let done = if is_deleted { masters } else { Vec::new() };
-    call.conclude(&done, problems)
-}
-
-fn check_queues(field: &str, queues: u32) -> Result<u32> {
-    match queues {
-        1..=TOPIC_QUEUES_MAX => Ok(queues),
-        _ => Err(Error::bad_request(format!("{field} is {queues}; use 1 to {TOPIC_QUEUES_MAX}"))),
-    }
-}
-
-fn set_message_type(config: &mut TopicConfig, message_type: Option<&str>) -> Result<()> {
-    let Some(name) = message_type else { return Ok(()) };
-    if !MESSAGE_TYPES.contains(&name) {
-        let known = MESSAGE_TYPES.join(", ");
-        return Err(Error::bad_request(format!("unknown messageType \"{name}\" (known: {known})")));
-    }
-    config.attributes.insert(format!("+{MESSAGE_TYPE}"), name.to_owned());
-    Ok(())
+pub(super) async fn delete(call: &mut Call, Deletion { name, loss, cluster }: Deletion) -> Result<Value> {
+    call.change(cluster.as_deref(), Change::DeleteTopic(name), Consent { loss, ..Consent::default() }).await
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
+use quorate_base::model::attributes::MESSAGE_TYPE;
 use quorate_base::model::{Group, Perm, Topic, system_topic};
 use quorate_client::request;
 use quorate_protocol::remoting::ResponseCode;
@@ -20,7 +21,7 @@ use super::tables::{Progress, TopicRow, TopicTable};
 use crate::client::{Session, is_refused};
 use crate::ops::consumers::consume_stats_in;
 use crate::ops::history;
-use crate::ops::topic::{self, MESSAGE_TYPE};
+use crate::ops::topic;
 
 /// How long searches and page changes reuse the list.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(4);

@@ -6,11 +6,12 @@ use quorate_protocol::remoting::body::{AclInfo, BrokerData, PolicyEntryInfo, Pol
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::call::{Call, groups_of_cluster, masters, query_groups};
+use super::call::{Call, query_groups};
+use super::change::Consent;
 use super::error::{Error, Result};
 use super::listing::{Listing, Row, SortKey};
-use crate::client::Problems;
 use crate::ops::access::{self, Change, Filter};
+use crate::ops::change;
 
 /// A user, and the broker groups on which it has exactly these properties.
 #[derive(Debug, Serialize)]
@@ -78,32 +79,23 @@ pub(super) struct User {
 }
 
 impl User {
-    fn info(&self) -> Result<UserInfo> {
-        not_blank("name", &self.name)?;
-        if let Some(password) = &self.password {
-            not_blank("password", password)?;
-        }
-        one_of("type", self.kind.as_deref(), ["Normal", "Super"])?;
-        one_of("status", self.status.as_deref(), ["enable", "disable"])?;
-        Ok(UserInfo {
+    fn info(&self) -> UserInfo {
+        UserInfo {
             username: Some(self.name.clone()),
             password: self.password.clone(),
             user_type: self.kind.clone(),
             user_status: self.status.clone(),
-        })
+        }
     }
 }
 
 pub(super) async fn create(call: &mut Call, user: User) -> Result<Value> {
     not_blank("password", user.password.as_deref().unwrap_or_default())?;
-    apply(call, user.cluster.as_deref(), Change::CreateUser(&user.info()?)).await
+    apply(call, user.cluster.as_deref(), Change::CreateUser(user.info())).await
 }
 
 pub(super) async fn update(call: &mut Call, user: User) -> Result<Value> {
-    if user.status.as_deref() == Some("disable") || user.kind.as_deref() == Some("Normal") {
-        not_own(call, &user.name)?;
-    }
-    apply(call, user.cluster.as_deref(), Change::UpdateUser(&user.info()?)).await
+    apply(call, user.cluster.as_deref(), Change::UpdateUser(user.info())).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -114,8 +106,7 @@ pub(super) struct Deletion {
 }
 
 pub(super) async fn delete(call: &mut Call, Deletion { name, cluster }: Deletion) -> Result<Value> {
-    not_own(call, &name)?;
-    apply(call, cluster.as_deref(), Change::DeleteUser(&name)).await
+    apply(call, cluster.as_deref(), Change::DeleteUser(name)).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -135,11 +126,10 @@ pub(super) async fn grant(call: &mut Call, grant: Grant) -> Result<Value> {
     let Grant { name, resource, actions, decision, source_ips, cluster } = grant;
     not_blank("resource", &resource)?;
     not_blank("actions", &actions.concat())?;
-    one_of("decision", Some(&decision), ["Allow", "Deny"])?;
     let entry = PolicyEntryInfo { resource: Some(resource), actions, decision: Some(decision), source_ips };
     let policies = vec![PolicyInfo { entries: vec![entry], policy_type: None }];
     let acl = AclInfo { subject: Some(format!("User:{name}")), policies };
-    apply(call, cluster.as_deref(), Change::CreateAcl(&acl)).await
+    apply(call, cluster.as_deref(), Change::CreateAcl(acl)).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -157,42 +147,18 @@ pub(super) async fn revoke(
     // A broker takes a blank resource for a request to delete the whole ACL.
     not_blank("resource", &resource)?;
     let subject = format!("User:{name}");
-    apply(call, cluster.as_deref(), Change::DeleteAcl { subject: &subject, resource: Some(&resource) }).await
+    apply(
+        call,
+        cluster.as_deref(),
+        Change::DeleteAcl { subject, resource: Some(resource), policy_type: None },
+    )
+    .await
 }
 
-/// Sends a change to the leader of each Raft group, and to every broker of other groups.
-async fn apply(call: &mut Call, cluster: Option<&str>, change: Change<'_>) -> Result<Value> {
-    let session = call.session();
-    let groups = groups_of_cluster(&session, cluster).await?;
-    let mut addresses = masters(&groups)?;
-    for group in groups.iter().filter(|group| group.broker_addrs.len() > 1) {
-        if !session.replicas(group).await.is_raft {
-            addresses.extend(group.broker_addrs.range(1..).map(|(_, address)| address.clone()));
-        }
-    }
-    let mut problems = Problems::default();
-    let done = access::apply(&session, &addresses, change, &mut problems).await;
-    call.conclude(&done, problems)
-}
-
-/// Prevents the last administrator from locking itself out.
-fn not_own(call: &Call, name: &str) -> Result<()> {
-    if call.identity.user.as_deref() == Some(name.trim()) {
-        return Err(Error::conflict(
-            "a user cannot delete, disable or demote itself; sign in as another user",
-        )
-        .of_kind("ownUser"));
-    }
-    Ok(())
+async fn apply(call: &mut Call, cluster: Option<&str>, change: Change) -> Result<Value> {
+    call.change(cluster, change::Change::Access(change), Consent::default()).await
 }
 
 fn not_blank(field: &str, value: &str) -> Result<()> {
     if value.trim().is_empty() { Err(Error::bad_request(format!("{field} is empty"))) } else { Ok(()) }
-}
-
-fn one_of(field: &str, value: Option<&str>, [first, second]: [&str; 2]) -> Result<()> {
-    match value.filter(|value| ![first, second].contains(value)) {
-        Some(value) => Err(Error::bad_request(format!("{field} is \"{value}\"; use {first} or {second}"))),
-        None => Ok(()),
-    }
 }

@@ -1,15 +1,22 @@
 //! Reads and changes users and ACLs. Each broker group has its own.
 
-use anyhow::{Result, bail};
+use std::collections::BTreeSet;
+use std::io::{self, BufRead as _};
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_auth::{Acl, subject_name};
+use quorate_base::env::{Disk, decode_text, is_malformed};
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::{AclInfo, BrokerData, UserInfo};
+use quorate_protocol::remoting::body::{AclInfo, BrokerData, PolicyInfo, UserInfo};
 use quorate_protocol::remoting::header::{
     AclRequestHeader, DeleteAclRequestHeader, ListAclsRequestHeader, ListUsersRequestHeader,
     UserRequestHeader,
 };
 use quorate_protocol::remoting::signature::Credentials;
 
+use super::change::Invalid;
 use super::name_server_users;
 use crate::client::{Problems, Session, is_refused, only};
 
@@ -17,64 +24,133 @@ use crate::client::{Problems, Session, is_refused, only};
 pub(crate) const MASK: &str = "******";
 
 /// A change to the users or ACLs of a broker.
-#[derive(Clone, Copy)]
-pub(crate) enum Change<'a> {
-    CreateUser(&'a UserInfo),
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Change {
+    CreateUser(UserInfo),
     /// Fields that are `None` keep their values.
-    UpdateUser(&'a UserInfo),
+    UpdateUser(UserInfo),
     /// Also deletes the user's ACL.
-    DeleteUser(&'a str),
-    CreateAcl(&'a AclInfo),
+    DeleteUser(String),
+    CreateAcl(AclInfo),
     /// Replaces the entries for the resources that it names.
-    UpdateAcl(&'a AclInfo),
+    UpdateAcl(AclInfo),
     /// Deletes the entries for one resource, or the whole ACL.
     DeleteAcl {
-        subject: &'a str,
-        resource: Option<&'a str>,
+        subject: String,
+        resource: Option<String>,
+        policy_type: Option<String>,
     },
 }
 
-impl<'a> Change<'a> {
-    /// Returns the user whose present credentials lose their rights, and the password that replaces them.
-    fn revoked(self) -> Option<(&'a str, Option<&'a str>)> {
+impl Change {
+    /// Returns the user that may lose its rights.
+    pub(super) fn demoted(&self) -> Option<&str> {
         let is = |field: &Option<String>, value: &str| {
             field.as_ref().is_some_and(|set| set.eq_ignore_ascii_case(value))
         };
         match self {
-            Self::DeleteUser(name) => Some((name, None)),
-            Self::UpdateUser(user)
-                if user.password.is_some()
-                    || is(&user.user_status, "disable")
-                    || is(&user.user_type, "Normal") =>
-            {
-                Some((user.name(), user.password.as_deref()))
+            Self::DeleteUser(name) => Some(name),
+            Self::UpdateUser(user) if is(&user.user_status, "disable") || is(&user.user_type, "Normal") => {
+                Some(user.name())
             }
             _ => None,
         }
     }
 
-    fn request(self) -> Request {
+    /// Returns the user whose present credentials lose their rights, and the password that replaces them.
+    fn revoked(&self) -> Option<(&str, Option<&str>)> {
+        match self {
+            Self::UpdateUser(user) if user.password.is_some() => {
+                Some((user.name(), user.password.as_deref()))
+            }
+            _ => self.demoted().map(|name| (name, None)),
+        }
+    }
+
+    fn request(&self) -> Request {
         match self {
             Self::CreateUser(user) => request::auth_create_user(&user_header(user.name()), user),
             Self::UpdateUser(user) => request::auth_update_user(&user_header(user.name()), user),
             Self::DeleteUser(name) => request::auth_delete_user(&user_header(name)),
             Self::CreateAcl(acl) => request::auth_create_acl(&acl_header(acl.name()), acl),
             Self::UpdateAcl(acl) => request::auth_update_acl(&acl_header(acl.name()), acl),
-            Self::DeleteAcl { subject, resource } => request::auth_delete_acl(&DeleteAclRequestHeader {
-                subject: Some(subject.to_owned()),
-                policy_type: None,
-                resource: trimmed(resource),
-            }),
+            Self::DeleteAcl { subject, resource, policy_type } => {
+                request::auth_delete_acl(&DeleteAclRequestHeader {
+                    subject: Some(subject.clone()),
+                    policy_type: policy_type.clone(),
+                    resource: trimmed(resource.as_deref()),
+                })
+            }
         }
     }
 }
 
+/// Returns the first line of a file. `-` is standard input.
+pub(crate) fn read_password(file: &Path) -> Result<String> {
+    let bytes = if file.as_os_str() == "-" {
+        io::stdin().lock().split(b'\n').next().transpose().map(Option::unwrap_or_default)
+    } else {
+        Disk::real().read(file)
+    };
+    let bytes = bytes.with_context(|| format!("read {}", file.display()))?;
+    let text = decode_text(&bytes).with_context(|| format!("read {}", file.display()))?;
+    let line = text.lines().next().unwrap_or_default().to_owned();
+    ensure!(!is_malformed(&line), "the password in {} is not valid UTF-8", file.display());
+    Ok(line)
+}
+
+pub(crate) fn check_user(user: &UserInfo) -> Result<(), Invalid> {
+    for (field, value) in [("name", &user.username), ("password", &user.password)] {
+        if value.as_ref().is_some_and(|value| value.trim().is_empty()) {
+            return Err(Invalid::Value(format!("the {field} is empty")));
+        }
+    }
+    for (field, value, [first, second]) in
+        [("type", &user.user_type, ["Normal", "Super"]), ("status", &user.user_status, ["enable", "disable"])]
+    {
+        if let Some(value) = value
+            .as_ref()
+            .filter(|value| [first, second].iter().all(|known| !known.eq_ignore_ascii_case(value)))
+        {
+            return Err(Invalid::Value(format!("{field} is \"{value}\"; use {first} or {second}")));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the policies as a broker stores them.
+pub(super) fn stored_policies(acl: &AclInfo) -> Result<Vec<PolicyInfo>, Invalid> {
+    let parsed = subject_name(acl.name()).and_then(|_| Acl::parse(&acl.policies));
+    Ok(parsed.map_err(|reason| Invalid::Value(format!("ACL of {}: {reason}", acl.name())))?.infos(""))
+}
+
+/// Returns the changes that turn `found` into `wanted`. An update keeps the entries of other resources, so those are deleted afterwards.
+pub(super) fn replace_acl(wanted: &AclInfo, found: Option<&AclInfo>) -> Result<Vec<Change>> {
+    let resources = |acl: &AclInfo| {
+        let mut all = BTreeSet::new();
+        for policy in stored_policies(acl)? {
+            all.extend(policy.entries.into_iter().map(|entry| (policy.policy_type.clone(), entry.resource)));
+        }
+        anyhow::Ok(all)
+    };
+    let (kept, mut changes) = (resources(wanted)?, Vec::new());
+    if !kept.is_empty() {
+        changes.push(wanted.put(found.is_some())?);
+    }
+    for (policy_type, resource) in
+        found.map(resources).transpose()?.unwrap_or_default().difference(&kept).cloned()
+    {
+        changes.push(Change::DeleteAcl { subject: wanted.name().to_owned(), resource, policy_type });
+    }
+    Ok(changes)
+}
+
 /// Applies a change, and returns the brokers that accepted it. `addresses` should include slaves, because those of
 /// Apache RocketMQ do not copy users and ACLs.
-pub(crate) async fn apply(
+pub(super) async fn apply(
     session: &Session,
     addresses: &[String],
-    change: Change<'_>,
+    change: &Change,
     problems: &mut Problems,
 ) -> Vec<String> {
     let request = change.request();
@@ -128,7 +204,7 @@ pub(crate) trait Entry: Sized {
     fn name(&self) -> &str;
 
     /// Returns the change that stores a copy of the entry.
-    fn put(&self, exists: bool) -> Result<Change<'_>>;
+    fn put(&self, exists: bool) -> Result<Change>;
 
     fn get_request(name: &str) -> Request<Option<Self>>;
 
@@ -150,11 +226,11 @@ impl Entry for UserInfo {
         self.username.as_deref().unwrap_or_default()
     }
 
-    fn put(&self, exists: bool) -> Result<Change<'_>> {
+    fn put(&self, exists: bool) -> Result<Change> {
         if self.password.as_deref().is_none_or(|password| password == MASK) {
             bail!("the source did not return the password; use the credentials of a Super user");
         }
-        Ok(if exists { Change::UpdateUser(self) } else { Change::CreateUser(self) })
+        Ok(if exists { Change::UpdateUser(self.clone()) } else { Change::CreateUser(self.clone()) })
     }
 }
 
@@ -174,8 +250,8 @@ impl Entry for AclInfo {
         self.subject.as_deref().unwrap_or_default()
     }
 
-    fn put(&self, exists: bool) -> Result<Change<'_>> {
-        Ok(if exists { Change::UpdateAcl(self) } else { Change::CreateAcl(self) })
+    fn put(&self, exists: bool) -> Result<Change> {
+        Ok(if exists { Change::UpdateAcl(self.clone()) } else { Change::CreateAcl(self.clone()) })
     }
 }
 

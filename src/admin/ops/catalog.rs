@@ -188,12 +188,20 @@ impl Catalog {
         self.items.insert((kind, name), item);
     }
 
-    fn is_inner(&self, user: &str) -> bool {
+    pub(crate) fn is_inner(&self, user: &str) -> bool {
         self.state.inner_user.as_deref() == Some(user)
     }
 
     pub(crate) fn has(&self, kind: Kind, name: &str) -> bool {
-        self.items.contains_key(&(kind, name.to_owned()))
+        self.get(kind, name).is_some()
+    }
+
+    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Item> {
+        self.items.get(&(kind, name.to_owned()))
+    }
+
+    pub(crate) fn items(&self) -> impl Iterator<Item = (Kind, &str, &Item)> {
+        self.items.iter().map(|((kind, name), item)| (*kind, name.as_str(), item))
     }
 
     fn has_both(&self, group: &Group, topic: &Topic) -> bool {

@@ -1,4 +1,4 @@
-//! Reads, creates, updates and deletes consumer groups.
+//! The requests about consumer groups. `change` guards those that change one.
 
 use std::collections::BTreeMap;
 
@@ -30,21 +30,9 @@ pub(crate) async fn bound_topic(session: &Session, name: &Group) -> Option<Topic
         .find_map(|configs| configs.get(name)?.attributes.get("lite.bind.topic").cloned().map(Topic::from))
 }
 
-/// Creates a group or replaces its configuration, and returns the masters that accepted it. The attributes of `config`
-/// are changes, as for a topic.
-pub(crate) async fn update(
-    session: &Session,
-    masters: &[String],
-    config: &SubscriptionGroupConfig,
-    problems: &mut Problems,
-) -> Vec<String> {
-    let request = request::update_and_create_subscriptiongroup(config);
-    session.ask_all(masters, &request, problems).await
-}
-
 /// Deletes a group, and returns the masters that accepted it. If these are the masters of `cluster`, also deletes the
 /// group's retry and dead-letter topics.
-pub(crate) async fn delete(
+pub(super) async fn delete(
     session: &Session,
     cluster: Option<&str>,
     masters: &[String],

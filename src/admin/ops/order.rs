@@ -39,7 +39,11 @@ pub(crate) async fn set_queues(session: &Session, topic: &Topic, group: &str, qu
     if value.is_empty() {
         return Ok(());
     }
-    let put = kv::put(session, ORDER_NAMESPACE, topic.as_str(), value).await;
+    put_layout(session, topic, value).await
+}
+
+pub(super) async fn put_layout(session: &Session, topic: &Topic, layout: String) -> Result<()> {
+    let put = kv::put(session, ORDER_NAMESPACE, topic.as_str(), layout).await;
     put.with_context(|| format!("cannot update the queue layout of {topic}"))
 }
 
@@ -49,7 +53,7 @@ pub(crate) fn has_only(layout: &str, group: &str) -> bool {
 }
 
 /// Keeps the order of the other entries, which producers follow.
-fn with_queues(layout: &str, group: &str, queues: u32) -> String {
+pub(super) fn with_queues(layout: &str, group: &str, queues: u32) -> String {
     let own = format!("{group}:{queues}");
     let is_own = |entry: &str| entry.rsplit_once(':').is_some_and(|(name, _)| name == group);
     let mut entries: Vec<&str> = layout.split(';').map(str::trim).filter(|entry| !entry.is_empty()).collect();

@@ -20,7 +20,7 @@ pub(crate) struct GroupQuotas {
 }
 
 /// Commits a change in the group of the broker at `address`. Returns the broker's warning, if it has one.
-pub(crate) async fn change(session: &Session, address: &str, change: &QuotaChange) -> Result<Option<String>> {
+pub(super) async fn change(session: &Session, address: &str, change: &QuotaChange) -> Result<Option<String>> {
     let request = request::update_quota(change);
     session.ask(address, request).await.map_err(explain)
 }

@@ -3,28 +3,24 @@
 //! Producers must not reach the target before its consumers can. [`Plan::prepare`] therefore copies everything, but creates
 //! topics without write permission, and [`Plan::open`] grants it. An interrupted run continues when it is repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_base::model::quota::QuotaChange;
-use quorate_base::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_base::model::{Group, Perm, Topic, TopicConfig};
 use quorate_client::{Request, request};
 use quorate_config::properties;
-use quorate_protocol::remoting::body::{AclInfo, CreateTopicListRequestBody, SubscriptionGroupList};
 use quorate_protocol::remoting::header::{
-    DeleteAclRequestHeader, PauseConsumptionRequestHeader, UpdateConsumerOffsetRequestHeader,
-    UpdateGroupForbiddenRequestHeader,
+    PauseConsumptionRequestHeader, UpdateConsumerOffsetRequestHeader, UpdateGroupForbiddenRequestHeader,
 };
 
 use super::access::{self, Entry};
 use super::catalog::{Catalog, Difference, Item, Kind, writable_queues};
-use super::{drain, order, quota};
-use crate::client::Session;
+use super::change::{self, Change, Danger, GroupPatch, Presence, Scope, TopicPatch};
+use super::{drain, order};
+use crate::client::{Problems, Session};
 
-/// The topics or consumer groups in one request.
-const BATCH: usize = 128;
-/// For new topics, the broker queries the other groups and waits for the name servers.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to do with the ordered topics whose keys would move to other queues.
@@ -87,19 +83,65 @@ impl Plan {
     }
 
     /// Copies everything but the write permission of [`Self::opened`]. Stops at the first error.
-    pub(crate) async fn prepare(&self, session: &Session) -> Result<()> {
+    pub(crate) async fn prepare(&self, session: &Session, loss: Option<Danger>) -> Result<()> {
         self.check()?;
-        for changes in self.changes.chunk_by(|one, next| one.kind == next.kind) {
-            for batch in changes.chunks(BATCH) {
-                let kind = batch[0].kind.name();
-                self.copy(session, batch)
-                    .await
-                    .with_context(|| format!("copy the {kind}s to {}", self.target.name))?;
+        let (mut settings, mut changes, mut requests) = (String::new(), Vec::new(), Vec::new());
+        for Difference { name, wanted, found, .. } in &self.changes {
+            match (wanted, found) {
+                (Item::Setting(value), _) => settings += &format!("{}\n", properties::escape(name, value)),
+                (Item::User(user), found) => {
+                    changes.push(Change::Access(
+                        user.put(found.is_some()).with_context(|| format!("user {name:?}"))?,
+                    ));
+                }
+                (Item::Acl(acl), found) => {
+                    let found = if let Some(Item::Acl(found)) = found { Some(found) } else { None };
+                    changes.extend(access::replace_acl(acl, found)?.into_iter().map(Change::Access));
+                }
+                (Item::Quota(wanted), _) => {
+                    changes.push(Change::Quota(QuotaChange::replacing(wanted.clone())))
+                }
+                (Item::ConsumerGroup(wanted), _) => {
+                    changes.push(GroupPatch::whole(wanted).put(Presence::Any))
+                }
+                (Item::Topic(wanted), found) => {
+                    let found = if let Some(Item::Topic(found)) = found { Some(found) } else { None };
+                    let perm =
+                        if opens(wanted, found) { wanted.perm.without(Perm::WRITE) } else { wanted.perm };
+                    changes.push(copy_of(&TopicConfig { perm, ..wanted.clone() }));
+                }
+                (Item::ReadBan(group, topic), _) => {
+                    let (group, topic, readable) = (group.clone(), topic.clone(), Some(false));
+                    let header = UpdateGroupForbiddenRequestHeader { group, topic, readable };
+                    requests.push(request::update_and_get_group_forbidden(&header));
+                }
+                (Item::Pause(group, topic), _) => {
+                    let (group, topic) = (group.clone(), topic.clone());
+                    requests.push(request::pause_consumption(&PauseConsumptionRequestHeader {
+                        group,
+                        topic,
+                        paused: true,
+                    }));
+                }
+                (Item::ConsumeMode(mode), _) => requests.push(request::set_message_request_mode(mode)),
             }
         }
-        self.subscribe(session)
-            .await
-            .with_context(|| format!("set the first offsets in {}", self.target.name))
+        let accepted = Vec::from_iter(
+            loss.into_iter().chain((self.reorder == Reorder::Allow).then_some(Danger::Reorder)),
+        );
+        let plan = self.plan(session, changes).await?;
+        plan.check(&accepted)?;
+        let copy = async {
+            if !settings.is_empty() {
+                self.ask(session, request::update_broker_config(settings)).await?;
+            }
+            execute(session, &plan, &accepted).await?;
+            for request in requests {
+                self.ask(session, request).await?;
+            }
+            self.subscribe(session).await.context("set the first offsets")
+        };
+        copy.await.with_context(|| format!("copy to {}", self.target.name))
     }
 
     /// Lets producers use the target.
@@ -110,86 +152,14 @@ impl Plan {
                     .await?;
             }
         }
-        for batch in self.opened().chunks(BATCH) {
-            let unchanged =
-                |config: &&TopicConfig| TopicConfig { attributes: BTreeMap::new(), ..(*config).clone() };
-            let put = self.put_topics(session, batch.iter().map(unchanged).collect()).await;
-            put.with_context(|| format!("make the topics of {} writable", self.target.name))?;
-        }
-        Ok(())
+        let plan = self.plan(session, self.opened().into_iter().map(copy_of).collect()).await?;
+        let opened = execute(session, &plan, &[]).await;
+        opened.with_context(|| format!("make the topics of {} writable", self.target.name))
     }
 
-    /// `changes` are of one kind.
-    async fn copy(&self, session: &Session, changes: &[Difference]) -> Result<()> {
-        let (mut settings, mut groups, mut topics) = (String::new(), Vec::new(), Vec::new());
-        for Difference { name, wanted, found, .. } in changes {
-            match (wanted, found) {
-                (Item::Setting(value), _) => settings += &format!("{}\n", properties::escape(name, value)),
-                (Item::User(user), _) => {
-                    let copied = access::copy(session, &self.target.master, user).await;
-                    copied.with_context(|| format!("user {name:?}"))?;
-                }
-                (Item::Acl(acl), Some(Item::Acl(found))) => self.replace_acl(session, acl, found).await?,
-                (Item::Acl(acl), _) => access::copy(session, &self.target.master, acl).await?,
-                (Item::Quota(wanted), _) => {
-                    let change = QuotaChange::replacing(wanted.clone());
-                    quota::change(session, &self.target.master, &change).await?;
-                }
-                (Item::ConsumerGroup(wanted), found) => {
-                    let found = if let Some(Item::ConsumerGroup(found)) = found { Some(found) } else { None };
-                    let attributes =
-                        attribute_changes(&wanted.attributes, found.map(|found| &found.attributes));
-                    groups.push(SubscriptionGroupConfig { attributes, ..(**wanted).clone() });
-                }
-                (Item::Topic(wanted), found) => {
-                    let found = if let Some(Item::Topic(found)) = found { Some(found) } else { None };
-                    let attributes =
-                        attribute_changes(&wanted.attributes, found.map(|found| &found.attributes));
-                    let perm =
-                        if opens(wanted, found) { wanted.perm.without(Perm::WRITE) } else { wanted.perm };
-                    topics.push(TopicConfig { attributes, perm, ..wanted.clone() });
-                }
-                (Item::ReadBan(group, topic), _) => {
-                    let (group, topic, readable) = (group.clone(), topic.clone(), Some(false));
-                    let header = UpdateGroupForbiddenRequestHeader { group, topic, readable };
-                    self.ask(session, request::update_and_get_group_forbidden(&header)).await?;
-                }
-                (Item::Pause(group, topic), _) => {
-                    let (group, topic) = (group.clone(), topic.clone());
-                    let header = PauseConsumptionRequestHeader { group, topic, paused: true };
-                    self.ask(session, request::pause_consumption(&header)).await?;
-                }
-                (Item::ConsumeMode(mode), _) => {
-                    self.ask(session, request::set_message_request_mode(mode)).await?;
-                }
-            }
-        }
-        match changes[0].kind {
-            Kind::Setting => self.ask(session, request::update_broker_config(settings)).await,
-            Kind::ConsumerGroup => {
-                let request = request::update_and_create_subscriptiongroup_list(&SubscriptionGroupList {
-                    group_config_list: groups,
-                });
-                self.ask(session, request).await
-            }
-            Kind::Topic => self.put_topics(session, topics).await,
-            _ => Ok(()),
-        }
-    }
-
-    /// An update keeps the entries of other resources, so those are deleted afterwards.
-    async fn replace_acl(&self, session: &Session, wanted: &AclInfo, found: &AclInfo) -> Result<()> {
-        access::copy(session, &self.target.master, wanted).await?;
-        let extra: Vec<_> = resources(found).difference(&resources(wanted)).copied().collect();
-        for (policy_type, resource) in extra {
-            let header = DeleteAclRequestHeader {
-                subject: Some(wanted.name().to_owned()),
-                policy_type: Some(policy_type.to_owned()),
-                resource: Some(resource.to_owned()),
-            };
-            self.ask(session, request::auth_delete_acl(&header)).await?;
-        }
-        Ok(())
+    async fn plan(&self, session: &Session, changes: Vec<Change>) -> Result<change::Plan> {
+        let scope = Scope::of_copy(&self.target.name, &self.target.master);
+        Box::pin(change::Plan::new(session, scope, changes.into_iter().map(Into::into).collect())).await
     }
 
     /// Commits offset 0 for the source's subscribers, so that they start at the first message of every queue. The broker does
@@ -222,12 +192,6 @@ impl Plan {
         Ok(())
     }
 
-    async fn put_topics(&self, session: &Session, topic_config_list: Vec<TopicConfig>) -> Result<()> {
-        let request =
-            request::update_and_create_topic_list(&CreateTopicListRequestBody { topic_config_list });
-        self.ask(session, request).await
-    }
-
     async fn ask(&self, session: &Session, request: Request) -> Result<()> {
         session.ask_within(&self.target.master, request, TIMEOUT).await
     }
@@ -244,23 +208,13 @@ fn opens(wanted: &TopicConfig, found: Option<&TopicConfig>) -> bool {
     wanted.perm.writable() && found.is_none_or(|found| !found.perm.writable())
 }
 
-/// Returns the policy type and the resource of each entry.
-fn resources(acl: &AclInfo) -> BTreeSet<(&str, &str)> {
-    let mut all = BTreeSet::new();
-    for policy in &acl.policies {
-        let kind = policy.policy_type.as_deref().unwrap_or("Custom");
-        all.extend(policy.entries.iter().filter_map(|entry| Some((kind, entry.resource.as_deref()?))));
-    }
-    all
+fn copy_of(config: &TopicConfig) -> Change {
+    TopicPatch::whole(config).put(Presence::Any, config.read_queue_nums)
 }
 
-/// Returns the `+key` and `-key` changes that turn `found` into `wanted`.
-fn attribute_changes(
-    wanted: &BTreeMap<String, String>,
-    found: Option<&BTreeMap<String, String>>,
-) -> BTreeMap<String, String> {
-    let set = wanted.iter().filter(|(key, value)| found.and_then(|found| found.get(*key)) != Some(*value));
-    let removed = found.into_iter().flat_map(BTreeMap::keys).filter(|key| !wanted.contains_key(*key));
-    let set = set.map(|(key, value)| (format!("+{key}"), value.clone()));
-    set.chain(removed.map(|key| (format!("-{key}"), String::new()))).collect()
+async fn execute(session: &Session, plan: &change::Plan, accepted: &[Danger]) -> Result<()> {
+    let mut problems = Problems::default();
+    Box::pin(plan.apply(session, accepted, &mut problems)).await?;
+    ensure!(problems.all_well(), "{}", problems.errors().join("; "));
+    Ok(())
 }

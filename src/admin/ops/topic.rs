@@ -1,21 +1,19 @@
-//! Reads, creates, updates and deletes topics.
+//! The requests about topics. `change` guards those that change one.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
+use quorate_base::model::attributes::MESSAGE_TYPE;
 use quorate_base::model::{Group, Topic, TopicConfig, system_topic};
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::{BrokerData, TopicStatsTable, TopicTable};
 use quorate_protocol::remoting::header::{
-    CreateTopicRequestHeader, DRAINING, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
+    CreateTopicRequestHeader, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
     GetTopicConfigRequestHeader, GetTopicStatsInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
 
-use crate::client::{CALL_TIMEOUT, Problems, Session, accept, is_refused, only};
-
-/// The attribute that says which kind of messages a topic accepts.
-pub(crate) const MESSAGE_TYPE: &str = "message.type";
+use crate::client::{Problems, Session, is_refused, only};
 
 /// Returns the type of a topic. Brokers treat an unspecified one as normal.
 pub(crate) fn message_type(config: &TopicConfig) -> &str {
@@ -25,39 +23,6 @@ pub(crate) fn message_type(config: &TopicConfig) -> &str {
         .map(String::as_str)
         .filter(|name| *name != "UNSPECIFIED")
         .unwrap_or("NORMAL")
-}
-
-/// Returns the request for a topic that some of `masters` lack, with the type that it has in its other groups.
-async fn with_known_type(session: &Session, masters: &[String], wanted: &TopicConfig) -> Result<TopicConfig> {
-    let (topic, key, mut wanted) = (&wanted.topic_name, format!("+{MESSAGE_TYPE}"), wanted.clone());
-    // A new topic has no route, and -b needs no name server.
-    let hosts = session.route(topic).await.unwrap_or_default().broker_datas;
-    let is_listed =
-        |address: &String| hosts.iter().any(|host| host.broker_addrs.values().any(|known| known == address));
-    let (Some(first), Some(unlisted)) = (hosts.first(), masters.iter().find(|address| !is_listed(address)))
-    else {
-        return Ok(wanted);
-    };
-    let is_new = config(session, &only(unlisted), topic)
-        .await
-        .is_err_and(|error| is_refused(&error, ResponseCode::TopicNotExist));
-    let untouched =
-        hosts.iter().find(|host| host.broker_addrs.values().all(|address| !masters.contains(address)));
-    let source = untouched.unwrap_or(first);
-    let (true, Ok(known)) = (is_new, config(session, source, topic).await) else { return Ok(wanted) };
-    match (
-        wanted.attributes.get(&key).map(|name| name.replace("UNSPECIFIED", "NORMAL")),
-        message_type(&known),
-    ) {
-        (None, "NORMAL") => {}
-        (None, known) => drop(wanted.attributes.insert(key, known.to_owned())),
-        (Some(named), known) => ensure!(
-            untouched.is_none() || named == known,
-            "topic {topic} has the type {known} in {}, so it cannot be {named} in another group; nothing was changed",
-            source.broker_name
-        ),
-    }
-    Ok(wanted)
 }
 
 /// Returns the configuration of every topic of a broker group, with its attributes.
@@ -126,39 +91,7 @@ pub(crate) async fn consumer_groups(
     Ok(session.read_group(brokers, &request).await?.group_list)
 }
 
-/// Creates or updates a topic, and returns the masters that accepted it. A draining group is skipped if another one accepts it.
-///
-/// The attributes of `config` are changes: `+message.type` sets the message type, and `-key` removes an attribute.
-pub(crate) async fn update(
-    session: &Session,
-    masters: &[String],
-    config: &TopicConfig,
-    problems: &mut Problems,
-) -> Result<Vec<String>> {
-    let config = &with_known_type(session, masters, config).await?;
-    let (request, mut updated, mut draining) = (put_request(config)?, Vec::new(), Vec::new());
-    for address in masters {
-        let response = session.call(address, request.clone(), CALL_TIMEOUT).await;
-        let is_draining = response.as_ref().is_ok_and(|response| response.frame.ext_fields.is_true(DRAINING));
-        match response.and_then(|response| accept(&response).map(|()| response.frame)) {
-            Ok(response) => {
-                response.warnings().for_each(|warning| problems.notice(format_args!("{address}: {warning}")));
-                updated.push(address.clone());
-            }
-            Err(error) if is_draining => draining.push((address, error)),
-            Err(error) => problems.problem(&error),
-        }
-    }
-    for (address, error) in draining {
-        match updated.is_empty() {
-            true => problems.problem(&error),
-            false => problems.notice(format_args!("skipped {address}, because its group is draining")),
-        }
-    }
-    Ok(updated)
-}
-
-/// Like [`update`], on one broker.
+/// Creates a topic on one broker, or overwrites it. The attributes of `config` are changes, such as `+message.type`.
 pub(crate) async fn put_topic(session: &Session, address: &str, config: &TopicConfig) -> Result<()> {
     session.ask(address, put_request(config)?).await
 }
@@ -188,7 +121,7 @@ pub(super) fn put_header(config: &TopicConfig) -> Result<CreateTopicRequestHeade
 
 /// Deletes a topic from the masters of a cluster, and then from all name servers. Returns whether the first step ended
 /// without a problem.
-pub(crate) async fn delete(
+pub(super) async fn delete(
     session: &Session,
     cluster: &str,
     masters: &[String],

@@ -18,6 +18,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) const FAILED: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
+/// A dry run of `apply` has found something to change.
+pub(crate) const DIFFERS: u8 = 3;
 
 /// Runs the command of `quorate` that has these options, with its arguments, the program's name first. `run` returns
 /// whether it succeeded.

@@ -31,11 +31,12 @@ pub struct Output<'a> {
     out: &'a mut dyn Write,
     is_terminal: bool,
     problems: Problems,
+    has_differences: bool,
 }
 
 impl<'a> Output<'a> {
     pub fn new(format: Format, out: &'a mut dyn Write) -> Self {
-        Self { format, out, is_terminal: false, problems: Problems::default() }
+        Self { format, out, is_terminal: false, problems: Problems::default(), has_differences: false }
     }
 
     pub(crate) fn on_terminal(self, is_terminal: bool) -> Self {
@@ -44,6 +45,15 @@ impl<'a> Output<'a> {
 
     pub(crate) fn is_terminal(&self) -> bool {
         self.is_terminal
+    }
+
+    /// Changes the exit code of a command that succeeds.
+    pub(crate) fn report_differences(&mut self) {
+        self.has_differences = true;
+    }
+
+    pub(crate) fn has_differences(&self) -> bool {
+        self.has_differences
     }
 
     pub(crate) fn is_table(&self) -> bool {

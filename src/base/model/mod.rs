@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
+pub mod attributes;
 mod data_version;
 mod drain;
 mod feature_level;
 mod group;
+pub mod kv;
 pub mod limits;
 pub mod lineage;
 pub mod lite;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_base::env::{lock, subtask, tick};
 use quorate_base::message::java_hash;
+use quorate_base::model::attributes;
 use quorate_base::model::{Perm, Topic, TopicConfig, system_topic};
 use quorate_client::{Lookup, Peer, request};
 use quorate_protocol::remoting::Client;
@@ -19,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::name_servers;
-use crate::context::{Context, attributes};
+use crate::context::Context;
 use crate::error::Error;
 
 /// An older route is still used, and refreshed in the background.

@@ -3,7 +3,6 @@
 mod addresses;
 pub(crate) mod announcer;
 mod applied;
-pub(crate) mod attributes;
 pub(crate) mod deletions;
 mod drain;
 pub(crate) mod floating;

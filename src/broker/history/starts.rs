@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::env::LogOnce;
+use quorate_base::model::attributes::RETENTION_MS;
 use quorate_base::model::{Topic, system_topic};
 use quorate_metadata::history::Starts;
 use quorate_protocol::remoting::body::{LossCause, Purged};
@@ -13,7 +14,6 @@ use quorate_store::Boundary;
 use tracing::warn;
 
 use crate::context::Context;
-use crate::context::attributes::RETENTION_MS;
 use crate::context::history_change::Guarded;
 use crate::error::Error;
 use crate::retention::losses;

@@ -1,8 +1,9 @@
 //! Which topics and groups are lite, and the queue that a request names.
 
+use quorate_base::model::attributes;
 use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig, lite};
 
-use crate::context::{Context, attributes};
+use crate::context::Context;
 use crate::error::Error;
 
 const DEFAULT_CLIENT_QUOTA: usize = 2000;

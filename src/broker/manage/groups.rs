@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use quorate_base::model::FeatureLevel;
+use quorate_base::model::attributes;
 use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
 use quorate_metadata::{ClientChange, MetadataCommand};
 use quorate_protocol::remoting::body::{
@@ -18,7 +19,7 @@ use super::admin::Admin;
 use super::paging::Page;
 use crate::caller::Caller;
 use crate::context::limits::{admit_groups, check_config};
-use crate::context::{Context, attributes, retry_names};
+use crate::context::{Context, retry_names};
 use crate::error::Error;
 use crate::retention::losses;
 
@@ -167,7 +168,8 @@ fn check(context: &Context, wanted: SubscriptionGroupConfig) -> Result<Subscript
         retry_names::check_new_group(context, &wanted.group_name)?;
     }
     let current = known.as_ref().map(|known| &known.attributes);
-    let attributes = attributes::alter(&attributes::OF_GROUPS, current, &wanted.attributes)?;
+    let attributes =
+        attributes::alter(&attributes::OF_GROUPS, current, &wanted.attributes).map_err(Error::System)?;
     let wanted = SubscriptionGroupConfig { attributes, ..wanted };
     let retry_queues =
         |config: &SubscriptionGroupConfig| usize::try_from(config.retry_queue_nums).unwrap_or(0);

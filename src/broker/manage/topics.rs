@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use quorate_base::env::spawn;
+use quorate_base::model::attributes;
 use quorate_base::model::{Group, Perm, TOPIC_QUEUES_MAX, Topic, TopicConfig, limits, system_topic};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
@@ -20,7 +21,7 @@ use super::queue_removal;
 use crate::caller::Caller;
 use crate::cluster::subscribers;
 use crate::context::limits::{admit_topics, check_config};
-use crate::context::{Context, attributes, retry_names};
+use crate::context::{Context, retry_names};
 use crate::error::Error;
 use crate::lite::binding;
 use crate::outcome::Outcome;
@@ -35,7 +36,8 @@ const FURTHER_SYSTEM_TOPICS: [&str; 3] =
 pub(crate) fn config_of(header: CreateTopicRequestHeader) -> Result<TopicConfig, Error> {
     let filter_type = header.topic_filter_type.filter(|text| !text.is_empty());
     Ok(TopicConfig {
-        attributes: attributes::parse(header.attributes.as_deref().unwrap_or_default())?,
+        attributes: attributes::parse(header.attributes.as_deref().unwrap_or_default())
+            .map_err(Error::System)?,
         order: header.order,
         perm: Perm(header.perm),
         read_queue_nums: queue_number("readQueueNums", header.read_queue_nums)?,
@@ -226,7 +228,8 @@ pub(super) fn check(
     }
     let known = context.metadata.topics().get(&wanted.topic_name);
     let current = known.as_ref().map(|known| &known.attributes);
-    let attributes = attributes::alter(&attributes::OF_TOPICS, current, &wanted.attributes)?;
+    let attributes =
+        attributes::alter(&attributes::OF_TOPICS, current, &wanted.attributes).map_err(Error::System)?;
     // A topic from an Apache RocketMQ store may keep its unsupported attribute while other settings change.
     if let Some(asked) = attributes::not_built(&attributes)
         && current.and_then(attributes::not_built).as_ref() != Some(&asked)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_base::env::{lock, tick};
 use quorate_base::model::TopicConfig;
+use quorate_base::model::attributes::RETENTION_MS;
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::{MemberRetention, RetentionStatus};
 use quorate_remote::tier::reserve_time;
@@ -12,7 +13,6 @@ use tracing::{debug, info, warn};
 
 use super::{holders, readers};
 use crate::clients::registry::Clients;
-use crate::context::attributes::RETENTION_MS;
 use crate::context::{Context, blocking};
 use crate::deferred::pending::requests::awaits_pending;
 use crate::error::Error;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_base::message::Record;
+use quorate_base::model::attributes::RETENTION_MS;
 use quorate_base::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic};
 use quorate_metadata::history::Starts;
 use quorate_metadata::trail::Gap;
@@ -17,7 +18,6 @@ use quorate_replication::LeaderPermit;
 use super::holders::is_filling;
 use super::readers::{is_in_tier, owed_groups};
 use crate::consume::redelivered;
-use crate::context::attributes::RETENTION_MS;
 use crate::context::{Context, blocking};
 use crate::deferred::pending::position_from;
 use crate::deferred::redelivery::{Batch, Redelivery};

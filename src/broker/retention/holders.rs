@@ -42,7 +42,7 @@ pub(super) fn publish(context: &Context, claims: &[Claim]) {
 fn describe(context: &Context, Claim { group, topic, standing, .. }: &Claim) -> LogHolder {
     let (cluster, name) = (word(&context.config().broker_cluster_name), word(topic.as_str()));
     let of_topic = match topic.is_light() {
-        true => format!("deleteTopic -c {cluster} -t {name}"),
+        true => format!("deleteTopic -c {cluster} -t {name} --allowLoss"),
         false => format!("purgeTopic -t {name}"),
     };
     let groups = context.metadata.groups();
@@ -53,7 +53,7 @@ fn describe(context: &Context, Claim { group, topic, standing, .. }: &Claim) -> 
         (None, _) => (format!("topic {topic} has unexpired messages and no consumer group yet"), of_topic),
         (Some(group), Standing::Unknown) if is_unstarted => (
             format!("topic {topic} has unexpired messages that group {group} may need when it first starts"),
-            format!("deleteSubGroup -c {cluster} -g {}", word(group)),
+            format!("deleteSubGroup -c {cluster} -g {} --allowLoss", word(group)),
         ),
         (Some(group), Standing::Unknown) => (
             format!("topic {topic} has unexpired messages that the broadcasting group {group} may need"),

@@ -118,6 +118,7 @@ impl Routes {
                     | Code::RegisterTopicInNamesrv
                     | Code::AssignName
                     | Code::ForgetName
+                    | Code::SyncKvConfig
                     | Code::UpdateNamesrvConfig,
             )
         );

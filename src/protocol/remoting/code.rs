@@ -244,6 +244,7 @@ codes! {
         AcceptRetention = 30076 "ACCEPT_RETENTION",
         PreviewPurge = 30077 "PREVIEW_PURGE",
         PreviewCleanup = 30078 "PREVIEW_CLEANUP",
+        SyncKvConfig = 30079 "SYNC_KV_CONFIG",
         PinTier = 30080 "PIN_TIER",
         GetTierPins = 30081 "GET_TIER_PINS",
         DeleteTierPin = 30082 "DELETE_TIER_PIN",

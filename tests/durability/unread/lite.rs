@@ -14,7 +14,7 @@ async fn a_name_is_held_for_its_subscriber_and_for_a_wildcard_group() {
             ["enableLmq=true", "enableMultiDispatch=true", "grpcClientConsumerMinLongPollingTimeoutMillis=0"];
         let mut site = Site::start(replicas, &settings).await;
         let peer = site.master().await;
-        site.mqadmin("deleteTopic -c DefaultCluster -t T").await.succeeded();
+        site.mqadmin("deleteTopic -c DefaultCluster -t T --allowLoss").await.succeeded();
         let parent = update_topic("T", 1, "+message.type=LITE");
         wait("the lite topic", async || (peer.call(parent.clone()).await.code == 0).then_some(())).await;
         peer.ok(bound_group("G", &[])).await;

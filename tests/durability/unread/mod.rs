@@ -216,7 +216,10 @@ async fn a_new_group_holds_what_was_sent_since_its_creation() {
     commit(&peer, "Current", "T", 5).await;
     let peer = site.grow().await;
     site.set_usage(87);
-    assert_eq!(site.held_by(&["New@T", "New@Other"]).await, "deleteSubGroup -c DefaultCluster -g New");
+    assert_eq!(
+        site.held_by(&["New@T", "New@Other"]).await,
+        "deleteSubGroup -c DefaultCluster -g New --allowLoss"
+    );
     // Its consumer names the topic, and fails before its first pull.
     peer.ok(Consumer { group: "New", ..Consumer::default() }.heartbeat()).await;
     site.expire();

@@ -76,6 +76,6 @@ async fn destructive_commands_show_their_effect_and_reject_implausible_times() {
     let skip = admin.json("skipAccumulatedMessage -g G -t T --dry-run").await;
     assert!(skip["dryRun"] == true && skip["skipped"] == 3, "{skip}");
     admin.run("skipAccumulatedMessage -g G -t T").await.complained(0, "skips 3");
-    admin.run("deleteTopic -c DefaultCluster -t T").await.complained(0, "with 5 messages");
+    admin.run("deleteTopic -c DefaultCluster -t T --allowLoss").await.complained(0, "with 5 messages");
     cluster.stop().await;
 }

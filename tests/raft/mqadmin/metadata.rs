@@ -17,8 +17,10 @@ async fn json_files(admin: &Admin) {
         "topics.json",
         "\u{feff}[{\"topicName\":\"Listed\",\n\"readQueueNums\":5,\"writeQueueNum\":5}]".as_bytes(),
     );
-    let warning = "warning: topics.json, line 2: unknown field \"writeQueueNum\"";
-    admin.run("updateTopicList -c DefaultCluster -f topics.json").await.complained(0, warning);
+    let error = "topics.json, line 2, field \"writeQueueNum\": unknown field";
+    admin.run("updateTopicList -c DefaultCluster -f topics.json").await.complained(1, error);
+    write("topics.json", br#"[{"topicName":"Listed","readQueueNums":5}]"#);
+    admin.prints("updateTopicList -c DefaultCluster -f topics.json").await;
     admin.route("Listed").await;
 
     let groups = r#"[{"groupName":"Listed","retryMaxTimes":3}]"#;

@@ -41,8 +41,9 @@ async fn commands_work_on_a_raft_group() {
         Box::pin(dead_letters::run(&admin)),
         Box::pin(messages::run(&admin)),
         Box::pin(consumers::run(&admin)),
-        Box::pin(metadata::run(&admin)),
     );
+    // Its synced writes block this thread, on which the consumers above must respond.
+    Box::pin(metadata::run(&admin)).await;
     Box::pin(replicas::run(&admin, &mut group, leader)).await;
 }
 

@@ -10,14 +10,21 @@ async fn topics_and_groups_are_configured_and_deleted() {
     client.post("/api/topics", json!({ "name": "T", "queues": 2, "messageType": "FIFO" })).await.ok();
     client.wait_for_topic("T").await;
     for (change, status, text) in [
-        (json!({ "name": "T", "writeQueues": 1 }), 409, "reorder"),
-        (json!({ "name": "T", "writeQueues": 3, "reorder": true }), 400, "exceed 2 read queues"),
+        (json!({ "name": "T", "writeQueues": 1 }), 409, "overtake"),
+        (json!({ "name": "T", "writeQueues": 3, "reorder": true }), 409, "3 write queues but 2 read queues"),
         (json!({ "name": "T", "perm": 7 }), 400, "perm is 7"),
-        (json!({ "name": "T", "messageType": "FIFO,+reserve.time=1" }), 400, "unknown messageType"),
+        (json!({ "name": "T", "messageType": "FIFO,+reserve.time=1" }), 400, "value is not in set"),
         (json!({ "name": "Missing", "perm": 4 }), 404, "Missing"),
     ] {
         client.post("/api/topic/update", change).await.fails(status, text);
     }
+    let plan =
+        client.post("/api/topic/update", json!({ "name": "T", "writeQueues": 1, "dryRun": true })).await;
+    let fields = json!([{ "name": "writeQueueNums", "from": 2, "to": 1 }]);
+    assert_eq!(
+        (&plan.ok()["changes"][0]["fields"], &plan.ok()["risks"][0]["danger"]),
+        (&fields, &json!("reorder"))
+    );
     client.post("/api/topic/update", json!({ "name": "T", "writeQueues": 1, "reorder": true })).await.ok();
     client.post("/api/topic/update", json!({ "name": "T", "perm": 4 })).await.ok();
     let config = &client.get("/api/topic/config?name=T").await.ok()["configs"][0];
@@ -31,11 +38,18 @@ async fn topics_and_groups_are_configured_and_deleted() {
     let config = &client.get("/api/group/config?name=G").await.ok()["configs"][0];
     assert_eq!(json!([config["consumeMessageOrderly"], config["retryMaxTimes"]]), json!([true, 3]));
 
+    client
+        .post("/api/group/update", json!({ "name": "G", "consumeMessageOrderly": false }))
+        .await
+        .fails(409, "in any order");
     client.post("/api/group/delete", json!({ "name": "G" })).await.ok();
     client.get("/api/group/config?name=G").await.fails(404, "does not exist");
     client.post("/api/topic/delete", json!({ "name": "TBW102" })).await.fails(400, "system topic");
     client.get("/api/topic?name=TBW102").await.ok();
-    client.post("/api/topic/delete", json!({ "name": "T" })).await.ok();
+    client.post("/api/topic/update", json!({ "name": "T", "perm": 6 })).await.ok();
+    cluster.peer().send(&Outgoing::default()).await;
+    client.post("/api/topic/delete", json!({ "name": "T" })).await.fails(409, "deletes 1 unread messages");
+    client.post("/api/topic/delete", json!({ "name": "T", "loss": true })).await.ok();
     client.get("/api/topic?name=T").await.fails(404, "T");
 }
 

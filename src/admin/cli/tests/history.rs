@@ -51,7 +51,7 @@ async fn a_dry_run_sends_no_change_to_an_older_broker() {
         ("cleanUnusedTopic", RequestCode::CleanUnusedTopic),
         ("cleanExpiredCQ", RequestCode::CleanExpiredConsumequeue),
     ] {
-        let answers = || cluster().into_iter().chain([(code, text(r#"{"messages":7}"#))]).collect();
+        let answers = || empty_cluster().into_iter().chain([(code, text(r#"{"messages":7}"#))]).collect();
         let ran = mqadmin(answers(), &format!("{line} -n ADDRESS --dry-run")).await;
         assert!(ran.code == FAILED && ran.err.contains("cannot preview"), "{line}: {}", ran.err);
         assert!(ran.seen.iter().all(|request| request.request_code() != Some(code)), "{line}");

@@ -70,6 +70,24 @@ fn cluster() -> Answers {
     answers
 }
 
+/// Like [`cluster`], with the reads that precede a change. The broker has neither topics nor groups.
+fn empty_cluster() -> Answers {
+    let mut answers = cluster();
+    answers.insert(RequestCode::GetTopicConfig, refusal(ResponseCode::TopicNotExist, "no such topic"));
+    answers.insert(RequestCode::GetTopicStatsInfo, refusal(ResponseCode::TopicNotExist, "no such topic"));
+    answers.insert(RequestCode::GetKvConfig, refusal(ResponseCode::QueryNotFound, "no such key"));
+    answers.insert(RequestCode::GetAllSubscriptiongroupConfig, text("{}"));
+    answers.insert(RequestCode::GetConsumeStats, text("{}"));
+    answers
+}
+
+/// Like [`empty_cluster`], with the topic of [`ROUTE`].
+fn cluster_with_topic() -> Answers {
+    let config =
+        r#"{"topicName":"T","readQueueNums":2,"writeQueueNums":2,"attributes":{"reserve.time":"1"}}"#;
+    empty_cluster().into_iter().chain([(RequestCode::GetTopicConfig, text(config))]).collect()
+}
+
 /// What a command printed, with `ADDRESS` for the service's address, and what it sent.
 struct Ran {
     code: u8,
@@ -255,25 +273,36 @@ async fn topic_status_shows_offsets() {
 
 #[tokio::test]
 async fn update_topic_sends_what_was_asked() {
-    let mut answers = cluster();
+    let mut answers = cluster_with_topic();
     answers.insert(RequestCode::UpdateAndCreateTopic, done());
-    let line = "updateTopic -n ADDRESS -c DefaultCluster -t T -r 4 -w 5 -p 4 -a +message.type=FIFO,-x";
+    let line =
+        "updateTopic -n ADDRESS -c DefaultCluster -t T -r 5 -w 4 -p 4 -a +message.type=FIFO,-reserve.time";
     let ran = mqadmin(answers, line).await;
     check(
         &ran.out,
         "create topic to ADDRESS success.\n\
-         TopicConfig [topicName=T, readQueueNums=4, writeQueueNums=5, perm=R--, topicFilterType=SINGLE_TAG, \
-         topicSysFlag=0, order=false, attributes={+message.type=FIFO, -x=}]\n",
+         TopicConfig [topicName=T, readQueueNums=5, writeQueueNums=4, perm=R--, topicFilterType=SINGLE_TAG, \
+         topicSysFlag=0, order=false, attributes={+message.type=FIFO, -reserve.time=}]\n",
     );
     let fields = &ran.sent(RequestCode::UpdateAndCreateTopic).ext_fields;
     let sent = ["topic", "defaultTopic", "readQueueNums", "writeQueueNums", "perm", "attributes", "order"]
         .map(|name| fields.get(name).unwrap_or_default().to_owned());
-    assert_eq!(sent, ["T", "TBW102", "4", "5", "4", "+message.type=FIFO,-x", "false"]);
+    assert_eq!(sent, ["T", "TBW102", "5", "4", "4", "+message.type=FIFO,-reserve.time", "false"]);
+}
+
+#[tokio::test]
+async fn a_broker_that_cannot_return_one_topic_keeps_its_settings_too() {
+    let mut answers = cluster();
+    let table = r#"{"topicConfigTable":{"T":{"topicName":"T","readQueueNums":3,"writeQueueNums":3}}}"#;
+    answers.insert(RequestCode::GetAllTopicConfig, text(table));
+    answers.insert(RequestCode::UpdateAndCreateTopic, done());
+    let ran = mqadmin(answers, "updateTopic -n ADDRESS -c DefaultCluster -t T -p 4").await;
+    assert_eq!(ran.sent(RequestCode::UpdateAndCreateTopic).ext_fields.get("readQueueNums"), Some("3"));
 }
 
 #[tokio::test]
 async fn topics_of_a_file_are_sent_together() {
-    let mut answers = cluster();
+    let mut answers = empty_cluster();
     answers.insert(RequestCode::UpdateAndCreateTopicList, done());
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("topics.json");
@@ -293,7 +322,7 @@ async fn topics_of_a_file_are_sent_together() {
 
 #[tokio::test]
 async fn an_ordered_topic_is_noted_at_the_name_server() {
-    let mut answers = cluster();
+    let mut answers = empty_cluster();
     answers.insert(RequestCode::UpdateAndCreateTopic, done());
     answers.insert(RequestCode::PutKvConfig, done());
     let ran = mqadmin(answers, "updateTopic -n ADDRESS -c DefaultCluster -t T -o true").await;
@@ -337,30 +366,30 @@ async fn a_group_without_a_master_is_named_and_exit_code_1() {
 
 #[tokio::test]
 async fn a_topic_is_deleted_from_brokers_and_name_servers() {
-    let mut answers = cluster();
+    let mut answers = empty_cluster();
     answers.insert(RequestCode::DeleteTopicInBroker, done());
     answers.insert(RequestCode::DeleteTopicInNamesrv, done());
     assert_eq!(
-        prints(answers, "deleteTopic -n ADDRESS -c DefaultCluster -t T").await,
+        mqadmin(answers, "deleteTopic -n ADDRESS -c DefaultCluster -t T").await.out,
         "delete topic [T] from cluster [DefaultCluster] success.\ndelete topic [T] from NameServer success.\n"
     );
 }
 
 #[tokio::test]
 async fn permissions_are_changed() {
-    let mut answers = cluster();
+    let mut answers = cluster_with_topic();
     answers.insert(RequestCode::UpdateAndCreateTopic, done());
     let ran = mqadmin(answers, "updateTopicPerm -n ADDRESS -b ADDRESS -t T -p 4").await;
     assert!(ran.out.starts_with("update topic perm from 6 to 4 in ADDRESS success.\n"), "{}", ran.out);
     assert_eq!(ran.sent(RequestCode::UpdateAndCreateTopic).ext_fields.get("readQueueNums"), Some("2"));
-    let printed = prints(cluster(), "updateTopicPerm -n ADDRESS -b ADDRESS -t T -p 6").await;
+    let printed = prints(cluster_with_topic(), "updateTopicPerm -n ADDRESS -b ADDRESS -t T -p 6").await;
     assert_eq!(printed, "new perm equals to the old one!\n");
 }
 
 #[tokio::test]
 async fn a_broker_may_be_named_by_an_address_that_name_servers_do_not_know() {
     let answers = |settings: &'static str| {
-        let mut answers = cluster();
+        let mut answers = cluster_with_topic();
         for (code, body) in
             [(RequestCode::GetBrokerClusterInfo, CLUSTER), (RequestCode::GetRouteinfoByTopic, ROUTE)]
         {
@@ -381,12 +410,12 @@ async fn a_broker_may_be_named_by_an_address_that_name_servers_do_not_know() {
     assert_eq!(ran.err, "mqadmin: updateTopicPerm error broker not exit or broker is not master!.\n");
     let line = "updateTopic -b ADDRESS -t T -o true -n ADDRESS";
     let printed = prints(answers("brokerName=broker-a\nbrokerId=0\n"), line).await;
-    assert!(printed.contains("orderConf=[broker-a:8]\n"), "{printed}");
+    assert!(printed.contains("orderConf=[broker-a:2]\n"), "{printed}");
 }
 
 #[tokio::test]
 async fn groups_are_made_and_deleted() {
-    let mut answers = cluster();
+    let mut answers = empty_cluster();
     answers.insert(RequestCode::UpdateAndCreateSubscriptiongroup, done());
     let policy = r#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,2000]}}"#;
     let line = format!("updateSubGroup -n ADDRESS -c DefaultCluster -g G -o true -r 3 -p {policy}");
@@ -405,7 +434,7 @@ async fn groups_are_made_and_deleted() {
     let body = ran.sent(RequestCode::UpdateAndCreateSubscriptiongroup).body.to_bytes();
     let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(body["groupRetryPolicy"]["customizedRetryPolicy"]["next"][0], 1000);
-    let mut answers = cluster();
+    let mut answers = empty_cluster();
     answers.insert(RequestCode::DeleteSubscriptiongroup, done());
     let ran = mqadmin(answers, "deleteSubGroup -n ADDRESS -b ADDRESS -g G -r true").await;
     assert_eq!(ran.out, "delete subscription group [G] from broker [ADDRESS] success.\n");
@@ -561,7 +590,7 @@ async fn changes_reach_the_other_name_servers_when_one_is_down() {
         ("deleteKvConfig -s N -k K", RequestCode::DeleteKvConfig),
         ("updateNamesrvConfig -k K -v V", RequestCode::UpdateNamesrvConfig),
     ] {
-        let mut answers = cluster();
+        let mut answers = empty_cluster();
         answers.insert(RequestCode::DeleteTopicInBroker, done());
         answers.insert(code, done());
         let ran = mqadmin(answers, &format!("{line} -n 127.0.0.1:1;ADDRESS")).await;
@@ -729,10 +758,10 @@ async fn a_broker_takes_precedence_over_a_cluster() {
         ("updateSubGroup -g G", RequestCode::UpdateAndCreateSubscriptiongroup),
         ("deleteSubGroup -g G", RequestCode::DeleteSubscriptiongroup),
     ] {
-        let mut answers = Answers::new();
+        let mut answers = empty_cluster();
         answers.insert(code, Box::new(|_, _| ok()));
         let ran = mqadmin(answers, &format!("{command} -b ADDRESS -c Other")).await;
-        assert_eq!((ran.code, ran.seen.len()), (0, 1), "{}", ran.err);
+        assert_eq!((ran.code, ran.sent(code).request_code()), (0, Some(code)), "{}", ran.err);
         assert!(ran.err.contains("-c Other is ignored"), "{}", ran.err);
     }
 }
@@ -857,7 +886,7 @@ async fn a_change_that_matches_nothing_is_exit_code_1() {
     let ran = mqadmin(answers, "wipeWritePerm -b broker-x -n ADDRESS").await;
     assert!(ran.code == 1 && ran.err.contains("has no topic of a broker group \"broker-x\""), "{}", ran.err);
 
-    let mut answers = cluster();
+    let mut answers = empty_cluster();
     let elsewhere = |address: &str, _: &Command| {
         ok().with_body(ROUTE.replace("broker-a", "b").replace("ADDRESS", address))
     };

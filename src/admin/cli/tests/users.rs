@@ -88,8 +88,9 @@ async fn an_acl_has_one_entry_per_resource() {
     assert_eq!(sent["policies"][0]["entries"], json!([entry("Topic:a*"), entry("Group:g")]));
     let line = "deleteAcl -b ADDRESS -s User:alice -r Topic:a*,Group:g";
     let ran = mqadmin(with([(RequestCode::AuthDeleteAcl, done())]), line).await;
-    let resources: Vec<_> = ran.seen.iter().map(|request| request.ext_fields.get("resource")).collect();
-    assert_eq!(resources, [Some("Topic:a*"), Some("Group:g")]);
+    let resources: Vec<_> =
+        ran.seen.iter().filter_map(|request| request.ext_fields.get("resource")).collect();
+    assert_eq!(resources, ["Topic:a*", "Group:g"]);
     check(
         &prints(with([(RequestCode::AuthGetAcl, text(ACL))]), "getAcl -b ADDRESS -s User:alice").await,
         "#Subject          #PolicyType  #Resource               #Actions              #SourceIp                 #Decision\n\

@@ -7,7 +7,7 @@ import { language, t } from "./i18n.js";
 const MISTAKES = {
   name: t("The name is invalid."),
   exists: t("This name exists already."),
-  readQueues: t("There must be at least as many read queues as write queues."),
+  loss: t("This change hides or deletes unread messages."),
   reorder: t("This change can reorder messages."),
   ownUser: t("You cannot delete, disable or demote yourself."),
   groupDown: t("A broker group has no master, so nothing was changed."),
@@ -17,10 +17,12 @@ export class ApiError extends Error {
   /**
    * @param {number} status The HTTP status, or 0 if the console did not respond.
    * @param {string} message
+   * @param {string} [kind]
    */
-  constructor(status, message) {
+  constructor(status, message, kind) {
     super(message);
     this.status = status;
+    this.kind = kind;
   }
 }
 
@@ -67,7 +69,7 @@ async function request(path, query, options) {
   const reason =
     body?.error ?? t("Unexpected response with HTTP status {status}", { status: response.status });
   const summary = language === "en" ? undefined : MISTAKES[body?.kind];
-  throw new ApiError(response.status, summary ? `${summary} (${reason})` : reason);
+  throw new ApiError(response.status, summary ? `${summary} (${reason})` : reason, body?.kind);
 }
 
 /** @param {unknown} error */

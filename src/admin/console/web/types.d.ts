@@ -350,16 +350,24 @@ export interface Queries {
 
 /** The actions that return the addresses of the brokers that accepted them. */
 type Changes = Record<
-  | `topic/${"update" | "delete"}`
+  | `${"topic" | "group"}/delete`
   | "groups"
-  | `group/${"update" | "delete"}`
   | "quotas"
   | "users"
   | `user/${"update" | "delete" | "grant" | "revoke"}`,
   { brokers: string[] }
 >;
 
+/** What a change would do. */
+export interface Plan {
+  changes: { brokerNames: string[]; fields: { name: string; from: unknown; to: unknown }[] }[];
+  risks: { effect: string }[];
+}
+
 export interface Actions extends Changes {
+  /** With `dryRun`. */
+  "topic/update": Plan;
+  "group/update": Plan;
   "maintenance/start": HostStatus;
   "maintenance/end": HostStatus;
   "drain/start": object;

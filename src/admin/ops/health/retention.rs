@@ -82,7 +82,7 @@ pub(crate) fn of_consumers(group: &BrokerGroup) -> Vec<Finding> {
             RETENTION,
             format!("consumer group {group}"),
             format!("has had a backlog in {topic} on {name} and no consumer for {} min", absent_ms / 60_000),
-            "Start its consumers. If it is abandoned, remove it with mqadmin deleteSubGroup, or its messages fill the disk.",
+            "Start its consumers. If it is abandoned, remove it with mqadmin deleteSubGroup --allowLoss, or its messages fill the disk.",
         )
     }));
     if status.recent_losses > 0 {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_base::model::attributes;
 use quorate_base::model::{Topic, TopicConfig};
 use quorate_protocol::remoting;
 use quorate_protocol::remoting::body::{
@@ -14,7 +15,7 @@ use quorate_protocol::remoting::header::{
     CreateTopicRequestHeader, DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader, GRPC_PORT,
     GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
     GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetBrokerConfigResponseHeader,
-    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, PROBE,
+    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, IF_EXISTS, PROBE,
     QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
     RaftClaimNameRequestHeader, RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader,
     RaftReadLogResponseHeader, RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
@@ -24,7 +25,7 @@ use serde::Serialize;
 
 use super::request::{self, Request, Response, body_text, json, later, now, success};
 use super::stand_in;
-use crate::context::attributes;
+use crate::error::Error;
 use crate::floating::exchange;
 use crate::manage::paging::Page;
 use crate::manage::{
@@ -162,6 +163,11 @@ pub(super) fn delete_group_list(request: Request<'_>) -> Response {
 
 pub(super) fn get_group_config(request: Request<'_>) -> Response {
     let GetSubscriptionGroupConfigRequestHeader { group } = request.header()?;
+    if request.command.ext_fields.is_true(IF_EXISTS)
+        && request.context().metadata.groups().get(&group).is_none()
+    {
+        return Err(Error::GroupNotExist(group));
+    }
     later(groups::get(request.admin(), group), json)
 }
 

@@ -169,3 +169,6 @@ pub struct GetBrokerConfigResponseHeader {
     /// DataVersion JSON.
     pub version: String,
 }
+
+/// The field of GET_SUBSCRIPTIONGROUP_CONFIG that prevents the creation of the group if it is `true`.
+pub const IF_EXISTS: &str = "ifExists";

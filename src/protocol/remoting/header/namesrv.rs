@@ -234,3 +234,6 @@ pub const QUORUM: &str = "quorum";
 pub const ELECTION_MS: &str = "electionMs";
 /// Added to the term of a migrated group, so that it exceeds every DLedger term and controller epoch of the source.
 pub const MIGRATED_TERM: i64 = 1 << 32;
+
+/// The field of SYNC_KV_CONFIG with the digest of the sender's copy. The response has a body only if the name server's differs.
+pub const KV_DIGEST: &str = "digest";

@@ -69,13 +69,15 @@ export async function configureGroup(name, signal) {
   if (!loaded || signal.aborted || document.querySelector("dialog")) return;
   const [settings, cluster] = [settingsForm(loaded.configs), clusterField(loaded.configs[0]?.cluster)];
   const warnings = loaded.warnings.map((text) => h("div", { class: "notice warn" }, text));
+  const change = () => ({ name, ...settings.changes(), cluster: cluster.value() });
   confirmAction({
     title: t("Configure {name}", { name }),
     effect: t("A remoting push consumer uses its own retry limit and its own order mode."),
     fields: [...warnings, ...settings.elements, cluster.element],
     confirm: t("Save"),
-    async run() {
-      await post("group/update", { name, ...settings.changes(), cluster: cluster.value() });
+    preview: () => post("group/update", { ...change(), dryRun: true }),
+    async run(consent) {
+      await post("group/update", { ...change(), ...consent });
       return t("Saved {name}", { name });
     },
   });
@@ -95,8 +97,8 @@ export function deleteGroup(name, signal) {
     fields: [confirmationField(name), cluster.element],
     confirm: t("Delete"),
     isDisruptive: true,
-    async run() {
-      await post("group/delete", { name, cluster: cluster.value() });
+    async run(consent) {
+      await post("group/delete", { name, cluster: cluster.value(), ...consent });
       if (!signal.aborted) location.hash = href("groups");
       return t("Deleted {name}", { name });
     },

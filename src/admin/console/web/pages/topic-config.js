@@ -3,7 +3,7 @@
 import { describe, get, post } from "../api.js";
 import { confirmAction, toast } from "../dialog.js";
 import { card, field, h, href, select } from "../dom.js";
-import { checkbox, clusterField, confirmationField, settingField } from "../form.js";
+import { clusterField, confirmationField, settingField } from "../form.js";
 import { count, names, UNKNOWN } from "../format.js";
 import { t } from "../i18n.js";
 import { table } from "../table.js";
@@ -77,14 +77,14 @@ export async function createTopic(done) {
       cluster.element,
     ],
     confirm: t("Create"),
-    async run() {
+    async run(consent) {
       const topic = {
         name: name.value.trim(),
         queues: queues.valueAsNumber,
         messageType: type.value,
         cluster: cluster.value(),
       };
-      const { brokerNames } = await post("topics", topic);
+      const { brokerNames } = await post("topics", { ...topic, ...consent });
       done();
       return t("Created {name} on {groups}", { name: topic.name, groups: names(brokerNames) });
     },
@@ -121,30 +121,25 @@ export async function configureTopic(name, configs, done) {
     configs.map((config) => config.readQueues),
     offered.queues,
   );
-  const reorder = checkbox(t("Allow new messages of an ordered topic to overtake older ones"));
-  reorder.element.hidden = true;
-  writes.control.addEventListener("input", () => {
-    reorder.element.hidden = writes.change() === undefined;
-    reorder.input.required = (types.includes("FIFO") || types.includes("LITE")) && !reorder.element.hidden;
-  });
   const cluster = clusterField(configs[0]?.cluster);
+  const change = () => ({
+    name,
+    messageType: type.change(),
+    perm: perm.change(),
+    writeQueues: writes.change(),
+    readQueues: reads.change(),
+    cluster: cluster.value(),
+  });
   confirmAction({
     title: t("Configure {name}", { name }),
     effect: t(
       "Queue counts apply to each broker group. To remove queues, lower the write queues first, and the read queues when their lag is 0.",
     ),
-    fields: [type, perm, writes, reads, reorder, cluster].map(({ element }) => element),
+    fields: [type, perm, writes, reads, cluster].map(({ element }) => element),
     confirm: t("Save"),
-    async run() {
-      await post("topic/update", {
-        name,
-        messageType: type.change(),
-        perm: perm.change(),
-        writeQueues: writes.change(),
-        readQueues: reads.change(),
-        reorder: reorder.input.checked,
-        cluster: cluster.value(),
-      }).finally(done);
+    preview: () => post("topic/update", { ...change(), dryRun: true }),
+    async run(consent) {
+      await post("topic/update", { ...change(), ...consent }).finally(done);
       return t("Saved {name}", { name });
     },
   });
@@ -165,8 +160,8 @@ export function deleteTopic(name, clusterName, signal) {
     fields: [confirmationField(name), cluster.element],
     confirm: t("Delete"),
     isDisruptive: true,
-    async run() {
-      await post("topic/delete", { name, cluster: cluster.value() });
+    async run(consent) {
+      await post("topic/delete", { name, cluster: cluster.value(), ...consent });
       if (!signal.aborted) location.hash = href("topics");
       return t("Deleted {name}", { name });
     },

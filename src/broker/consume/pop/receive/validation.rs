@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_base::filter::Filter;
+use quorate_base::model::attributes;
 use quorate_base::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
 use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::header::{ChangeInvisibleTimeRequestHeader, PopMessageRequestHeader};
@@ -15,9 +16,9 @@ use crate::consume::pop::queue_locks::Key;
 use crate::consume::pop::revival::records::MESSAGES_MAX;
 use crate::consume::pop::state::Pop;
 use crate::consume::rivals::Selective;
+use crate::context::Context;
 use crate::context::limits::check_offset;
 use crate::context::polls::request_bytes;
-use crate::context::{Context, attributes};
 use crate::error::Error;
 
 /// `initMode`: a group without an offset starts at the end.

@@ -4,23 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::model::MESSAGE_TYPES;
-
-use crate::error::Error;
+use super::MESSAGE_TYPES;
 
 /// Attributes by name, as they are stored.
-pub(crate) type Attributes = BTreeMap<String, String>;
+pub type Attributes = BTreeMap<String, String>;
 
 /// The type of message that a topic takes.
-pub(crate) const MESSAGE_TYPE: &str = "message.type";
+pub const MESSAGE_TYPE: &str = "message.type";
 /// The age at which the messages of a topic expire, if that is earlier than the group's retention.
-pub(crate) const RETENTION_MS: &str = "retention.ms";
+pub const RETENTION_MS: &str = "retention.ms";
 /// How many of 100 pops of a group go by the priorities of a topic.
-pub(crate) const PRIORITY_FACTOR: &str = "priority.factor";
+pub const PRIORITY_FACTOR: &str = "priority.factor";
 
 /// An attribute that is known.
 #[derive(Debug)]
-pub(crate) struct Attribute {
+pub struct Attribute {
     name: &'static str,
     /// False if it can only be set while the topic or group is made.
     changeable: bool,
@@ -42,7 +40,7 @@ impl Attribute {
 }
 
 #[rustfmt::skip]
-pub(crate) const OF_TOPICS: [Attribute; 6] = [
+pub const OF_TOPICS: [Attribute; 6] = [
     Attribute::new("queue.type", false, Values::OneOf(&["BatchCQ", "SimpleCQ"])),
     Attribute::new("cleanup.policy", false, Values::OneOf(&["DELETE", "COMPACTION"])),
     Attribute::new(MESSAGE_TYPE, true, Values::OneOf(MESSAGE_TYPES)),
@@ -52,7 +50,7 @@ pub(crate) const OF_TOPICS: [Attribute; 6] = [
 ];
 
 #[rustfmt::skip]
-pub(crate) const OF_GROUPS: [Attribute; 8] = [
+pub const OF_GROUPS: [Attribute; 8] = [
     Attribute::new(PRIORITY_FACTOR, true, Values::Number { min: 0, max: 100 }),
     Attribute::new("lite.bind.topic", true, Values::Text),
     Attribute::new("lite.sub.model", true, Values::OneOf(&["Shared", "Exclusive"])),
@@ -67,14 +65,14 @@ pub(crate) const OF_GROUPS: [Attribute; 8] = [
 const NOT_BUILT: [(&str, &str); 1] = [("cleanup.policy", "COMPACTION")];
 
 /// Returns the attribute of a topic, with its value, that asks for what is not built.
-pub(crate) fn not_built(attributes: &Attributes) -> Option<String> {
+pub fn not_built(attributes: &Attributes) -> Option<String> {
     let asked =
         NOT_BUILT.iter().find(|(key, value)| attributes.get(*key).is_some_and(|given| given == value));
     asked.map(|(key, value)| format!("{key}={value}"))
 }
 
 /// Returns a warning if `changes` set an attribute that has no effect without a tier.
-pub(crate) fn without_effect(changes: &Attributes) -> Option<String> {
+pub fn without_effect(changes: &Attributes) -> Option<String> {
     let hours = changes.get("+reserve.time")?.parse::<i64>().ok().filter(|hours| *hours > 0)?;
     Some(format!(
         "reserve.time={hours} has no effect, because tiered storage is off; messages are deleted after fileReservedTime"
@@ -82,42 +80,42 @@ pub(crate) fn without_effect(changes: &Attributes) -> Option<String> {
 }
 
 /// Reads changes in the form `+key=value,-key`. The signs stay with the keys.
-pub(crate) fn parse(text: &str) -> Result<Attributes, Error> {
+pub fn parse(text: &str) -> Result<Attributes, String> {
     let mut changes = Attributes::new();
     for change in text.trim_end_matches(',').split(',').filter(|_| !text.is_empty()) {
         let (key, value) = match change.split_once('=') {
             Some((key, value)) if key.contains('+') => (key, value),
-            Some((key, _)) => return Err(wrong(format!("add/alter attribute format is wrong: {key}"))),
+            Some((key, _)) => return Err(format!("add/alter attribute format is wrong: {key}")),
             None if change.contains('-') => (change, ""),
-            None => return Err(wrong(format!("delete attribute format is wrong: {change}"))),
+            None => return Err(format!("delete attribute format is wrong: {change}")),
         };
         if changes.insert(key.to_owned(), value.to_owned()).is_some() {
-            return Err(wrong(format!("key duplication: {key}")));
+            return Err(format!("key duplication: {key}"));
         }
     }
     Ok(changes)
 }
 
 /// Returns the attributes after `changes`; `current` is `None` while the topic or group is being made.
-pub(crate) fn alter(
+pub fn alter(
     known: &[Attribute],
     current: Option<&Attributes>,
     changes: &Attributes,
-) -> Result<Attributes, Error> {
+) -> Result<Attributes, String> {
     let mut altered = current.cloned().unwrap_or_default();
     let mut seen = BTreeSet::new();
     for (signed, value) in changes {
         let mut rest = signed.chars();
         let (sign, key) = (rest.next(), rest.as_str());
         if key.is_empty() || key.contains(['+', '-']) {
-            return Err(wrong("kv string format wrong.".into()));
+            return Err("kv string format wrong.".into());
         }
         if !seen.insert(key) {
-            return Err(wrong(format!("alter duplication key. key: {key}")));
+            return Err(format!("alter duplication key. key: {key}"));
         }
         let attribute = || {
             let attribute = known.iter().find(|attribute| attribute.name == key);
-            attribute.ok_or_else(|| wrong(format!("unsupported key: {key}")))
+            attribute.ok_or_else(|| format!("unsupported key: {key}"))
         };
         match (sign, current) {
             (Some('+'), _) => {
@@ -127,47 +125,41 @@ pub(crate) fn alter(
                 altered.insert(key.to_owned(), value.clone());
             }
             (_, None) => {
-                return Err(wrong(format!(
-                    "only add attribute is supported while creating topic. key: {key}"
-                )));
+                return Err(format!("only add attribute is supported while creating topic. key: {key}"));
             }
             (Some('-'), Some(current)) => {
                 if !current.contains_key(key) {
-                    return Err(wrong(format!("attempt to delete a nonexistent key: {key}")));
+                    return Err(format!("attempt to delete a nonexistent key: {key}"));
                 }
                 check_changeable(attribute()?, Some(current))?;
                 altered.remove(key);
             }
-            _ => return Err(wrong(format!("wrong format key: {key}"))),
+            _ => return Err(format!("wrong format key: {key}")),
         }
     }
     Ok(altered)
 }
 
-fn check_changeable(attribute: &Attribute, current: Option<&Attributes>) -> Result<(), Error> {
+fn check_changeable(attribute: &Attribute, current: Option<&Attributes>) -> Result<(), String> {
     if current.is_none() || attribute.changeable {
         return Ok(());
     }
-    Err(wrong(format!("attempt to update an unchangeable attribute. key: {}", attribute.name)))
+    Err(format!("attempt to update an unchangeable attribute. key: {}", attribute.name))
 }
 
-fn check_value(attribute: &Attribute, value: &str) -> Result<(), Error> {
+fn check_value(attribute: &Attribute, value: &str) -> Result<(), String> {
     match attribute.values {
         Values::OneOf(values) if !values.contains(&value) => {
-            Err(wrong(format!("value is not in set: [{}]", values.join(", "))))
+            Err(format!("value is not in set: [{}]", values.join(", ")))
         }
         Values::Number { min, max } if !value.parse().is_ok_and(|number| (min..=max).contains(&number)) => {
-            Err(wrong(format!("value is not in range({min}, {max})")))
+            Err(format!("value is not in range({min}, {max})"))
         }
         Values::Boolean if !["true", "false"].iter().any(|text| text.eq_ignore_ascii_case(value)) => {
-            Err(wrong("boolean attribute format is wrong.".into()))
+            Err("boolean attribute format is wrong.".into())
         }
         Values::OneOf(_) | Values::Number { .. } | Values::Boolean | Values::Text => Ok(()),
     }
-}
-
-fn wrong(text: String) -> Error {
-    Error::System(text)
 }
 
 #[cfg(test)]
@@ -190,7 +182,7 @@ mod tests {
             ("+a=1,,-b", Err("delete attribute format is wrong: ")),
             ("+a=1,+a=2", Err("key duplication: +a")),
         ] {
-            assert_eq!(parse(text).map_err(|e| e.to_string()), expected.map_err(str::to_owned), "{text}");
+            assert_eq!(parse(text), expected.map_err(str::to_owned), "{text}");
         }
     }
 
@@ -247,7 +239,7 @@ mod tests {
             ),
         ] {
             let altered = alter(&OF_TOPICS, current, &parse(changes).unwrap());
-            assert_eq!(altered.map_err(|e| e.to_string()), expected.map_err(str::to_owned), "{changes}");
+            assert_eq!(altered, expected.map_err(str::to_owned), "{changes}");
         }
         let unsigned = of(&[("message.type", "FIFO")]);
         assert!(alter(&OF_TOPICS, Some(&current), &unsigned).is_err());
