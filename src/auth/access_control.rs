@@ -10,7 +10,7 @@ use quorate_base::env::Disk;
 use quorate_config::{BrokerConfig, Loaded, list_items};
 use quorate_protocol::remoting::signature::{Credentials, Secret};
 
-use super::configured::{accepted_inner_credentials, initial_credentials};
+use super::configured::{accepted_inner_credentials, gateway_credentials, initial_credentials};
 use super::denied::{Denied, Lookup};
 use super::plain::AclFiles;
 use super::policy::Decision;
@@ -38,7 +38,7 @@ pub struct AccessControl {
     unauthorized_methods: Vec<String>,
     /// The inner user, once for each accepted secret. The first one signs. It takes precedence over a stored user of its name.
     internal: Vec<Arc<User>>,
-    /// `initAuthenticationUser` and migrated accounts. Each applies until it has been imported into `stored`.
+    /// `initAuthenticationUser`, `initGatewayUser` and migrated accounts. Each applies until it has been imported into `stored`.
     initial: BTreeMap<String, Arc<User>>,
     /// The name in `initAuthenticationUser`.
     administrator: Option<String>,
@@ -66,6 +66,15 @@ impl AccessControl {
             initial = AclFiles::migrate(config, disk)?;
         }
         let name = administrator.as_ref().map(|administrator| administrator.access_key.clone());
+        if let Some(gateway) = gateway_credentials(&config.init_gateway_user)? {
+            if is_internal(&gateway.access_key) || name.as_ref() == Some(&gateway.access_key) {
+                return Err(format!(
+                    "initGatewayUser: {:?} is also the name of a configured Super user; choose another name",
+                    gateway.access_key
+                ));
+            }
+            initial.push(User::new_gateway(gateway, &config.broker_cluster_name));
+        }
         initial.extend(administrator.map(User::new_super));
         initial.retain(|user| !is_internal(&user.name));
         let mode = if config.authentication_enabled {

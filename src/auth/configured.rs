@@ -41,9 +41,17 @@ pub fn accepted_inner_credentials(value: &str) -> Result<Vec<Credentials>, Strin
 
 /// Parses the value of `initAuthenticationUser`, which may be blank.
 pub fn initial_credentials(value: &str) -> Result<Option<Credentials>, String> {
-    parse(value, |fields| (fields.username, fields.password)).map_err(|reason| {
-        format!(r#"initAuthenticationUser: {reason}; expected {{"username":"NAME","password":"PASSWORD"}}"#)
-    })
+    user("initAuthenticationUser", value)
+}
+
+/// Parses the value of `initGatewayUser`, which may be blank.
+pub(super) fn gateway_credentials(value: &str) -> Result<Option<Credentials>, String> {
+    user("initGatewayUser", value)
+}
+
+fn user(key: &str, value: &str) -> Result<Option<Credentials>, String> {
+    parse(value, |fields| (fields.username, fields.password))
+        .map_err(|reason| format!(r#"{key}: {reason}; expected {{"username":"NAME","password":"PASSWORD"}}"#))
 }
 
 fn parse(value: &str, select: fn(Fields) -> (String, String)) -> Result<Option<Credentials>, String> {

@@ -240,3 +240,22 @@ fn malformed_credentials_are_reported_without_their_value() {
         assert!(!error.contains("hunter2"), "{error}");
     }
 }
+
+#[test]
+fn the_configured_gateway_user_may_only_read_the_cluster() {
+    let with = |name: &str| BrokerConfig {
+        init_gateway_user: format!(r#"{{"username":"{name}","password":"hunter2"}}"#),
+        ..config()
+    };
+    let (access, _) = open(with("gateway"));
+    let user =
+        access.authenticate(Some("gateway"), ip(CLIENT), |secret| secret.expose() == "hunter2").unwrap();
+    let may = |resource, action| access.authorize(&user, ip(CLIENT), resource, &[action]).is_ok();
+    assert!(may(Cluster("DefaultCluster"), Get));
+    assert!(!may(Cluster("DefaultCluster"), Update) && !may(Topic("T"), Pub) && !may(Topic("T"), Sub));
+    assert!(access.authorize_super(&user).is_err() && access.pending_import("gateway").is_some());
+    for name in ["root", "cluster"] {
+        let error = AccessControl::open(&Loaded::of(with(name)), &Disk::real()).unwrap_err();
+        assert!(error.starts_with("initGatewayUser") && !error.contains("hunter2"), "{error}");
+    }
+}

@@ -6,8 +6,8 @@ use quorate_protocol::remoting::json;
 use quorate_protocol::remoting::signature::{Credentials, Secret};
 use serde::{Deserialize, Serialize};
 
-use super::policy::Acl;
-use super::resource::named;
+use super::policy::{Acl, Decision, Entry};
+use super::resource::{Action, Pattern, ResourceType, named};
 
 named! {
     /// A Super user needs no policy.
@@ -68,6 +68,18 @@ impl User {
             user_type: UserType::Super,
             status: UserStatus::Enable,
             acl: Acl::default(),
+        }
+    }
+
+    /// Returns a user that may read the status of the cluster, as a gateway does to find the leaders.
+    pub(super) fn new_gateway(credentials: Credentials, cluster: &str) -> Self {
+        let pattern = Pattern::Literal(ResourceType::Cluster, cluster.to_owned());
+        let entry =
+            Entry { pattern, actions: vec![Action::Get], sources: Vec::new(), decision: Decision::Allow };
+        Self {
+            user_type: UserType::Normal,
+            acl: Acl::new(vec![entry], Vec::new()),
+            ..Self::new_super(credentials)
         }
     }
 

@@ -459,6 +459,9 @@ settings! {
         /// First Super user, as `{"username":"NAME","password":"PASSWORD"}`. It is created once; a later change of
         /// this value does not change its password.
         init_authentication_user: String = String::new(),
+        /// User of the gateways, as `{"username":"NAME","password":"PASSWORD"}`. It is created once, with only the
+        /// permission `Get` on the cluster; a later change of this value does not change its password.
+        init_gateway_user: String = String::new(),
         /// Credentials that sign the broker's own requests to other servers, as
         /// `{"accessKey":"NAME","secretKey":"PASSWORD"}`. They always authenticate as a Super user. Use the same
         /// value on all brokers of a cluster. Required in a Raft group with access control. During a rotation, the field

@@ -8,7 +8,8 @@ const MASK: &str = "******";
 
 const SECRET_WORDS: [&str; 4] = ["password", "secret", "credential", "token"];
 /// Keys whose values can contain credentials although their names do not say so.
-const SECRET_KEYS: [&str; 3] = ["initAuthenticationUser", "metricsGrpcExporterHeader", "socksProxyConfig"];
+const SECRET_KEYS: [&str; 4] =
+    ["initAuthenticationUser", "initGatewayUser", "metricsGrpcExporterHeader", "socksProxyConfig"];
 
 /// Returns a key's value as it may be shown.
 pub fn masked<'a>(key: &str, value: &'a str) -> &'a str {

@@ -136,7 +136,7 @@ impl UserAdmin {
         Ok(users.filter_map(|user| user.acl_info(resource)).collect())
     }
 
-    /// Stores `initAuthenticationUser` and migrated accounts, so that they outlast their keys. Runs on the leader.
+    /// Stores the configured users and migrated accounts, so that they outlast their keys. Runs on the leader.
     pub(crate) async fn import_configured(self) {
         while let Err(error) = self.import_pending().await {
             debug!(%error, "cannot store the configured users; will retry");

@@ -128,7 +128,7 @@ const WITHOUT_EFFECT: [&str; 7] = [
     useStaticSubscription",
     // Credentials and their caches. The users are copied, and the checks compare the enforcement.
     "aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authAuditOnly clusterSecret grpcSignatureMaxAgeMs
-    initAuthenticationUser innerClientAuthenticationCredentials migrateAuthFromV1Enabled
+    initAuthenticationUser initGatewayUser innerClientAuthenticationCredentials migrateAuthFromV1Enabled
     statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum
     statefulAuthorizationCacheExpiredSecond statefulAuthorizationCacheMaxNum trustedAddresses trustedProxies
     userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond",
