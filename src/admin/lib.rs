@@ -1,4 +1,4 @@
-//! The operator's tools: `mqadmin`, the web console, and `quorate up`, `demo` and `bench`.
+//! The operator's tools: `mqadmin`, the web console, and `quorate init`, `up`, `demo` and `bench`.
 //!
 //! The programs call the typed operations in `ops`, which reach the cluster through `client`.
 
@@ -7,6 +7,7 @@ mod cli;
 pub mod client;
 pub mod console;
 pub mod demo;
+pub mod init;
 pub mod lines;
 pub mod ops;
 pub mod program;

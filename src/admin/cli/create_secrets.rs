@@ -1,50 +1,18 @@
-//! `createSecrets`.
-//!
-//! Besides the files of `ops/secrets.rs`, the directory has:
-//!
-//! ```text
-//! mode, names     the last --mode and --sharedNames
-//! rotation        the last step of an unfinished rotation
-//! next/           its new cluster.secret and cluster.yml
-//! hosts/HOST/     the security.d of a host
-//! ```
+//! `createSecrets`. `ops/bundle/security.rs` describes its directory.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use quorate_base::env::Disk;
 use quorate_config::is_host;
-use quorate_protocol::remoting::signature::Credentials;
 use serde_json::json;
 
 use crate::client::Session;
-use crate::ops::secrets::{Secrets, authority, between_servers, make_private, read, remove, write};
+use crate::ops::bundle::security::{Issuer, Mode, ROTATED, Rotation, known_hosts, saved};
+use crate::ops::secrets::{Secrets, between_servers, make_private, read, remove, write};
 use crate::program::Output;
-
-const CA_NAME: &str = "Quorate cluster CA";
-const ROTATED: [&str; 2] = ["cluster.secret", "cluster.yml"];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Mode {
-    /// Log what would be denied, and serve it
-    Audit,
-    /// Require credentials, but accept clients without TLS
-    Permissive,
-    /// Require credentials and TLS
-    Enforcing,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Rotation {
-    /// Servers also accept new secrets
-    Accept,
-    /// They use the new ones, and still accept the old ones
-    Use,
-    /// They accept only the new ones
-    Finish,
-}
 
 /// Options of `createSecrets`.
 #[derive(Debug, clap::Args)]
@@ -82,65 +50,33 @@ fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-fn saved<T: ValueEnum>(path: &Path) -> Result<Option<T>> {
-    let parse =
-        |text: String| T::from_str(text.trim(), true).map_err(|error| anyhow!("{}: {error}", path.display()));
-    read(path)?.map(parse).transpose()
-}
-
 impl CreateSecrets {
     pub(super) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
-        let (file, disk) = (|name| self.to.join(name), Disk::real());
-        let known = disk.list(&file("hosts")).with_context(|| format!("list {}", self.to.display()))?;
-        let known = Vec::from_iter(
-            known
-                .iter()
-                .filter(|path| path.is_dir())
-                .filter_map(|path| host(path.file_name()?.to_str()?).ok()),
-        );
+        let file = |name| self.to.join(name);
+        let known = known_hosts(&self.to)?;
         let hosts = BTreeSet::from_iter(known.iter().chain(&self.hosts));
         ensure!(!hosts.is_empty(), "{} has no hosts yet; list them with --host", self.to.display());
-        // A new secret or CA would lock the servers out of their cluster.
-        for name in ["ca.key", "ca.pem", "admin.yml"].into_iter().chain(ROTATED).filter(|_| !known.is_empty())
-        {
-            ensure!(
-                file(name).exists(),
-                "{} is missing; restore it, or start in a new directory",
-                file(name).display()
-            );
-        }
-        let is_own = file("cluster.secret").exists() || disk.list(&self.to)?.is_empty();
+        let is_own = file("cluster.secret").exists() || Disk::real().list(&self.to)?.is_empty();
         ensure!(is_own, "{} has other files; choose a new directory", self.to.display());
 
         Secrets::open(&self.to)?;
         let rotation = self.rotate()?;
-        let (secrets, authority) = (Secrets::open(&self.to)?, authority(&self.to, CA_NAME, || Ok(()))?);
-        let next =
-            rotation.map(|step| between_servers(&file("next")).map(|next| (step, next))).transpose()?;
-        let mode = self.mode.or(saved(&file("mode"))?).unwrap_or(Mode::Enforcing);
-        write(&file("mode"), &name_of(&mode))?;
-        let earlier = read(&file("names"))?.unwrap_or_default();
-        let names = BTreeSet::from_iter(earlier.lines().chain(self.shared_names.iter().map(String::as_str)));
-        let renews = self.renew || names.len() != earlier.lines().count();
-        let (common, of_brokers) = settings(&secrets, mode, next);
+        let mut issuer = Issuer::open(&self.to)?;
+        issuer.mode = self.mode.unwrap_or(issuer.mode);
+        write(&file("mode"), &name_of(&issuer.mode))?;
+        let renews = self.renew || !self.shared_names.iter().all(|name| issuer.shared_names.contains(name));
+        issuer.shared_names.extend(self.shared_names.iter().cloned());
         for host in &hosts {
-            let directory = file("hosts").join(host);
-            make_private(&directory)?;
-            if renews || !directory.join("server.pem").exists() {
-                let listed =
-                    [host.as_str(), "localhost", "127.0.0.1"].into_iter().chain(names.iter().copied());
-                let identity = authority.issue(host, &Vec::from_iter(listed.map(str::to_owned)))?;
-                remove(&directory.join("server.pem"))?;
-                write(&directory.join("server.key"), &identity.key)?;
-                write(&directory.join("server.pem"), &identity.certificate)?;
-            }
-            write(&directory.join("ca.pem"), &read(&file("ca.pem"))?.unwrap_or_default())?;
-            write(&directory.join("namesrv.conf"), &common)?;
-            write(&directory.join("broker.conf"), &format!("{common}{of_brokers}"))?;
+            let directory = issuer.write_host(host, renews)?;
             out.line(format_args!("{host}: copy {} to /etc/quorate/security.d", directory.display()))?;
         }
-        write(&file("names"), &Vec::from_iter(names).join("\n"))?;
-        let (mode, rotation) = (name_of(&mode), rotation.as_ref().map(name_of));
+        if self.renew
+            && let Some(directory) = issuer.write_gateway(true)?
+        {
+            out.line(format_args!("Gateways: copy {} to /etc/quorate/gateway", directory.display()))?;
+        }
+        write(&file("names"), &Vec::from_iter(issuer.shared_names).join("\n"))?;
+        let (mode, rotation) = (name_of(&issuer.mode), rotation.as_ref().map(name_of));
         out.line(format_args!("The mode is {mode}. Restart the servers after you have copied the files."))?;
         if let Some(step) = &rotation {
             let next = if step == "accept" { "use" } else { "finish" };
@@ -179,34 +115,4 @@ impl CreateSecrets {
         }
         self.rotate.map(|step| write(&state, &name_of(&step)).map(|()| step)).transpose()
     }
-}
-
-/// Returns the settings of all servers, and the further ones of brokers.
-fn settings(
-    secrets: &Secrets,
-    mode: Mode,
-    next: Option<(Rotation, (String, Credentials))>,
-) -> (String, String) {
-    let (old, old_key) = (&secrets.cluster, secrets.inner.secret_key.expose());
-    let mut inner = json!({ "accessKey": secrets.inner.access_key, "secretKey": old_key });
-    let mut cluster = old.clone();
-    if let Some((step, (new, credentials))) = &next {
-        let new_key = credentials.secret_key.expose();
-        let (used, accepted) = if *step == Rotation::Use { (new_key, old_key) } else { (old_key, new_key) };
-        (inner["secretKey"], inner["alternateSecretKey"]) = (used.into(), accepted.into());
-        cluster = format!("{new},{old}");
-    }
-    let admin =
-        json!({ "username": secrets.admin.access_key, "password": secrets.admin.secret_key.expose() });
-    let (is_audit, tls) =
-        (mode == Mode::Audit, if mode == Mode::Enforcing { "enforcing" } else { "permissive" });
-    let common = format!(
-        "# Written by mqadmin createSecrets, which overwrites changes.\n\
-         authenticationEnabled=true\nauthAuditOnly={is_audit}\ninitAuthenticationUser={admin}\n\
-         innerClientAuthenticationCredentials={inner}\ntls.enable={}\ntls.server.mode={tls}\n\
-         tls.server.certPath=server.pem\ntls.server.keyPath=server.key\ntls.client.trustCertPath=ca.pem\n",
-        !is_audit
-    );
-    // A backslash is an escape in a properties file.
-    (common.replace('\\', "\\\\"), format!("authorizationEnabled=true\nclusterSecret={cluster}\n"))
 }

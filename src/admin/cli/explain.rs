@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::client::{Session, some_names};
 use crate::ops::{consumers, explain};
-use crate::program::Output;
+use crate::program::{Output, quoted};
 
 /// Options of `explainLag`.
 #[derive(Debug, clap::Args)]
@@ -132,12 +132,6 @@ fn advice(queue: &QueueLag) -> Vec<String> {
         ));
     }
     lines
-}
-
-/// Quotes a name for a shell. Clients choose their IDs.
-fn quoted(name: &str) -> String {
-    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "%_-+.@".contains(c));
-    if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
 }
 
 /// Options of `skipMessage`.

@@ -7,6 +7,7 @@ pub(crate) mod access;
 mod apache;
 pub(crate) mod backup;
 pub(crate) mod broker;
+pub(crate) mod bundle;
 pub(crate) mod catalog;
 pub(crate) mod consumers;
 pub(crate) mod dead_letters;

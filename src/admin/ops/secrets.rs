@@ -67,7 +67,8 @@ pub(crate) fn authority(
     Ok(authority)
 }
 
-fn credentials(folder: &Path, user: &str) -> Result<Credentials> {
+/// Returns the credentials in `USER.yml`, and creates that file if it is missing.
+pub(crate) fn credentials(folder: &Path, user: &str) -> Result<Credentials> {
     let path = folder.join(format!("{user}.yml"));
     let text = read_or_create(&path, || {
         Ok(format!(

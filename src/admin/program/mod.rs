@@ -69,6 +69,12 @@ impl Signals {
     }
 }
 
+/// Quotes a word for a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "%_-+.@/".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 pub(crate) fn say(text: &str) -> Result<()> {
     writeln!(io::stdout(), "{text}").context("write to the terminal")
 }

@@ -30,6 +30,12 @@ const COMMANDS: &[Row] = &[
         quorate_admin::up::main,
     ),
     (
+        "init",
+        "Write the configuration and the secrets of a cluster on several hosts",
+        quorate_admin::init::command,
+        quorate_admin::init::main,
+    ),
+    (
         "produce",
         "Send each line of standard input to a topic",
         quorate_admin::lines::produce::command,
