@@ -522,6 +522,24 @@ impl Replication {
         self.group()?.members.remove_peer(id).await
     }
 
+    /// Returns whether the group is known to run without this replica, because it has removed it or has never added it.
+    pub fn is_unassigned(&self) -> bool {
+        self.group().is_ok_and(|group| group.join.is_unassigned() || group.removal.is_removed())
+    }
+
+    /// Returns when the group has committed the removal of this replica.
+    pub async fn removed(&self) {
+        match self.group() {
+            Ok(group) => group.removal.removed().await,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Returns when a replica that was removed before its start is a member again.
+    pub async fn readmitted(&self) -> Result<(), Error> {
+        self.group()?.removal.readmitted().await
+    }
+
     /// Hands leadership to a replica, or to the one that is best suited, and waits until it leads.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<(), Error> {
         self.group()?.transfer.on_request(to).await

@@ -14,6 +14,7 @@ mod fitness;
 mod generations;
 mod ha;
 mod handle;
+mod locator;
 mod none;
 mod peer_auth;
 mod pending;
@@ -38,6 +39,7 @@ pub(crate) use fitness::Unfit;
 pub use fitness::{Probed, UnfitCause};
 pub use ha::{Copied, CopyStatus, HaSettings, MasterLog, Slave, SlaveGate, SlaveStatus, Slaves};
 pub use handle::Replication;
+pub use locator::{Locator, Peer};
 pub use peer_auth::{Denial, DenialReason, PeerAuth, PeerPolicy, Port};
 pub use pending::{PendingAppend, PendingChange};
 pub use permit::LeaderPermit;
@@ -47,5 +49,5 @@ pub use raft::{
     TakeoverPlan, scrub, snapshot_content, snapshot_end, snapshot_history,
 };
 pub use role::Role;
-pub use settings::{FlushMode, GroupSettings, Peer};
+pub use settings::{FlushMode, GroupSettings};
 pub use status::{BrokerReport, GroupStatus, MemberStatus, ReplicaState};

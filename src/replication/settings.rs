@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quorate_protocol::net::Trust;
 
+use crate::locator::{Locator, Peer};
+
 /// When an append counts as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlushMode {
@@ -23,6 +25,8 @@ pub struct GroupSettings {
     pub id: u64,
     /// The members of a group that starts for the first time (`dLegerPeers`), this one among them.
     pub peers: Vec<Peer>,
+    /// Finds the present members, which `peers` need not name. Without it, the replica does not notice its removal either.
+    pub locator: Option<Arc<Locator>>,
     /// Who should lead, best first (`preferredLeaderIds`). Empty: whoever does.
     pub preferred_leaders: Vec<u64>,
     /// Where clients reach this replica, `host:port`.
@@ -66,13 +70,22 @@ impl GroupSettings {
     pub(super) fn address_of(&self, id: u64) -> Option<&String> {
         self.peers.iter().find(|peer| peer.id == id).map(|peer| &peer.address)
     }
-}
 
-/// A member of a group that starts for the first time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
-    /// Its number: 1 for `n1`.
-    pub id: u64,
-    /// Its Raft port, `host:port`; a host name is resolved at each connection.
-    pub address: String,
+    /// Returns the members that the last search has found.
+    pub(super) fn located(&self) -> Vec<Peer> {
+        self.locator.as_ref().map(|locator| locator.found()).unwrap_or_default()
+    }
+
+    /// Searches the members again.
+    pub(super) async fn locate(&self) {
+        if let Some(locator) = &self.locator {
+            locator.search().await;
+        }
+    }
+
+    /// Returns `dLegerPeers`, followed by the located members that it lacks. An ID can occur twice.
+    pub(super) fn known_peers(&self) -> Vec<Peer> {
+        let further = self.located().into_iter().filter(|peer| !self.peers.contains(peer));
+        self.peers.iter().cloned().chain(further).collect()
+    }
 }

@@ -105,9 +105,7 @@ impl World {
         self.site.hosts[host].wipe();
         self.start(&[host])?;
         let name = format!("n{}", self.site.hosts[host].id);
-        self.expect_finding("a member has lost its store", &|_| true, &|finding| {
-            finding.contains(&name) && !finding.contains("dLegerPeers differs")
-        });
+        self.expect_finding("a member has lost its store", &|_| true, &|finding| finding.contains(&name));
         let has_joined = |world: &Self| {
             ["voter", "standby"]
                 .iter()

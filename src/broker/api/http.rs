@@ -14,6 +14,7 @@ use crate::manage::{health, memory, metrics, pull_positions};
 use crate::state::Broker;
 
 const PATHS: &str = "/metrics\n/livez\n/readyz\n/leaderz\n";
+const REMOVED: &str = "removed from its Raft group";
 
 /// A broker of the process.
 #[derive(Debug)]
@@ -34,6 +35,8 @@ pub(crate) enum State {
     /// The start failed for this reason.
     Refused(String),
     Running(Arc<Broker>),
+    /// Its Raft group has removed it.
+    Removed,
     Stopping,
 }
 
@@ -65,6 +68,7 @@ impl Member {
             State::Starting => Ok("starting".into()),
             State::Refused(reason) => Ok(reason),
             State::Running(broker) => health::live(&broker.context),
+            State::Removed => Ok(REMOVED.into()),
             State::Stopping => Ok("stopping".into()),
         }
     }
@@ -72,12 +76,23 @@ impl Member {
     async fn leader(&self) -> Result<String, String> {
         match self.state() {
             State::Running(broker) => health::leader(&broker.context).await,
-            _ => self.ready().await,
+            State::Removed => Err(REMOVED.into()),
+            _ => self.ready(false).await,
         }
     }
 
-    async fn ready(&self) -> Result<String, String> {
+    /// Returns whether it waits for its Raft group to add it.
+    fn is_unassigned(&self) -> bool {
+        matches!(self.state(), State::Running(broker) if broker.context.replication.is_unassigned())
+    }
+
+    /// A host need not have a replica of every group, but one that has only waiting replicas is not ready.
+    async fn ready(&self, host_has_work: bool) -> Result<String, String> {
         match self.state() {
+            State::Removed => Ok(REMOVED.into()),
+            State::Running(_) if host_has_work && self.is_unassigned() => {
+                Ok("not a member of its Raft group".into())
+            }
             State::Starting => Err("starting".into()),
             State::Refused(reason) => Err(reason),
             State::Running(broker) => health::ready(&broker.context).await,
@@ -92,8 +107,9 @@ impl Site {
             "/metrics" => self.metrics().await,
             "/livez" => self.report(self.members.iter().map(|member| member.live()).collect()),
             "/readyz" => {
+                let has_work = !self.members.iter().all(|member| member.is_unassigned());
                 // Concurrently, so that the latency does not grow with the number of groups.
-                self.report(join_all(self.members.iter().map(|member| member.ready())).await)
+                self.report(join_all(self.members.iter().map(|member| member.ready(has_work))).await)
             }
             "/leaderz" => self.report(join_all(self.members.iter().map(|member| member.leader())).await),
             "/" => respond(StatusCode::OK, PLAIN, PATHS.into()),
@@ -136,7 +152,10 @@ impl Site {
                 let state = member.state();
                 let is_starting = matches!(state, State::Starting);
                 metrics::collect_recovery(&member.recovery, is_starting, &member.labels, &mut page);
-                if let State::Running(broker) = state {
+                // It would report a group without a leader.
+                if let State::Running(broker) = state
+                    && !member.is_unassigned()
+                {
                     metrics::collect(&broker.admin(), &mut page);
                     queued_bytes += broker.context.replication.queued_bytes();
                 }

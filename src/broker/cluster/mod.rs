@@ -2,6 +2,7 @@
 
 pub(crate) mod follower_reads;
 pub(crate) mod forward;
+pub(crate) mod locator;
 pub(crate) mod name_servers;
 pub(crate) mod remote_groups;
 pub(crate) mod route_cache;

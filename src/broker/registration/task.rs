@@ -38,7 +38,7 @@ const URGENT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Registers as soon as the role is known, every `registerNameServerPeriod`, and whenever the role or the topics
-/// change. Unregisters at shutdown, and when the replica becomes a standby, its group loses the name, or a migration
+/// change. Unregisters at shutdown, and when the replica becomes a standby or is removed, its group loses the name, or a migration
 /// fences the broker.
 pub(crate) async fn run(
     context: Arc<Context>,
@@ -89,7 +89,8 @@ pub(crate) async fn run(
         let is_spare = context.is_migrating() && identity.is_some_and(|identity| identity.broker_id != 0);
         let is_unsure = registered.is_none() && context.ownership.is_unsure.load(Ordering::Relaxed);
         let unrouted = context.unrouted();
-        let is_withheld = is_spare || is_unsure || context.is_standby() || unrouted.is_some();
+        let is_idle = context.is_standby() || context.replication.is_unassigned();
+        let is_withheld = is_spare || is_unsure || is_idle || unrouted.is_some();
         // In a Raft group, the ownership task logs it.
         let objection = unrouted.filter(|_| !context.is_in_group()).map_or(Ok(()), Err);
         objections.ok_or_log(objection, |reason| warn!(%reason, "the broker stays out of the routes"));

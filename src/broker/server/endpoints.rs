@@ -126,6 +126,11 @@ impl Endpoints {
         self.members[index].set(State::Refused(reason));
     }
 
+    /// Records that its group has removed the replica at `index`.
+    pub(super) fn removed(&self, index: usize) {
+        self.members[index].set(State::Removed);
+    }
+
     /// Records that the brokers are stopping, so that readiness probes fail.
     pub fn stopping(&self) {
         for member in &self.members {

@@ -1,5 +1,6 @@
 //! The broker process: startup, wiring, background tasks and shutdown.
 
+mod dormant;
 pub(super) mod endpoints;
 pub(super) mod error;
 mod leadership;

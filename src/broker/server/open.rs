@@ -11,6 +11,7 @@ use quorate_base::model::memory::Pool;
 use quorate_config::{BrokerConfig, BrokerRole, Loaded};
 use quorate_metadata::Metadata;
 use quorate_protocol::net::Trust;
+use quorate_protocol::remoting::Client;
 use quorate_replication::{GroupSettings, PeerAuth, QueueLimits, Replication, SlaveGate, Slaves};
 use quorate_store::{Listener, Opened, Store, StoreDirectory};
 use tokio::runtime::Handle;
@@ -20,6 +21,7 @@ use super::error::{StartError, log_failed};
 use super::listen::listen_for_slaves;
 use super::prepare::load_metadata;
 use super::raft_settings::{flush_mode, group_settings};
+use crate::cluster::locator::locator;
 use crate::context::ha::{self, Ha};
 use crate::context::peer_address;
 use crate::context::store_config::{store_config, store_config_in_group};
@@ -29,6 +31,8 @@ pub(super) struct Ports {
     pub(super) auth: Option<Arc<PeerAuth>>,
     pub(super) trust: Arc<Trust>,
     pub(super) slave_gate: SlaveGate,
+    /// Finds the members of a Raft group, which protected mode admits too.
+    pub(super) client: Client,
 }
 
 /// Also binds the port for slaves, unless this broker is one.
@@ -38,13 +42,9 @@ pub(super) async fn open(
     clock: &Clock,
     listener: Listener,
     address: SocketAddr,
-    Ports { auth, trust, slave_gate }: Ports,
+    Ports { auth, trust, slave_gate, client }: Ports,
     raft: Option<&Handle>,
 ) -> Result<((Replication, Ha), Arc<Metadata>), StartError> {
-    let limits = QueueLimits {
-        bytes_max: config.proposal_queue_bytes.min(Pool::AppendQueues.per_broker()),
-        wait_max: Duration::from_millis(config.wait_time_mills_in_send_queue),
-    };
     let group = group_settings(config);
     log_store_path(config, disk);
     let metadata = open_metadata(config, disk).await?;
@@ -63,28 +63,15 @@ pub(super) async fn open(
         None => {
             let opened = open_store(config, disk, clock, listener).await?;
             given = opened.store.log().committed();
-            Replication::start_none(opened, Arc::clone(&metadata), flush_mode(config), limits)
+            Replication::start_none(opened, Arc::clone(&metadata), flush_mode(config), queue_limits(config))
                 .map_err(log_failed)?
         }
         Some(settings) => {
             // The port may have been chosen by the system.
-            let settings = GroupSettings {
-                client_address: peer_address(config, address),
-                trust: is_protected.then_some(trust),
-                ..settings
-            };
-            let store = store_config_in_group(config, &metadata.settings().all());
+            let settings = GroupSettings { client_address: peer_address(config, address), ..settings };
             let outside = (disk.clone(), clock.clone());
-            Replication::start_group_with(
-                store,
-                listener,
-                Arc::clone(&metadata),
-                settings,
-                limits,
-                outside,
-                (auth.clone(), raft),
-            )
-            .await?
+            open_replica(config, settings, &metadata, listener, outside, (auth.clone(), trust, client), raft)
+                .await?
         }
     };
     let store = Arc::clone(replication.store());
@@ -97,6 +84,35 @@ pub(super) async fn open(
     )
     .map_err(log_failed)?;
     Ok(((replication, Ha::Master(slaves)), metadata))
+}
+
+/// Opens the store of a Raft replica, and its Raft port.
+pub(super) async fn open_replica(
+    config: &Loaded<BrokerConfig>,
+    settings: GroupSettings,
+    metadata: &Arc<Metadata>,
+    listener: Listener,
+    outside: (Disk, Clock),
+    (auth, trust, client): (Option<Arc<PeerAuth>>, Arc<Trust>, Client),
+    raft: Option<&Handle>,
+) -> Result<Replication, StartError> {
+    let is_protected = !auth.as_ref().is_some_and(|auth| auth.enforces());
+    let settings = GroupSettings {
+        trust: is_protected.then_some(trust),
+        locator: Some(locator(client, config)),
+        ..settings
+    };
+    let (store, metadata) = (store_config_in_group(config, &metadata.settings().all()), Arc::clone(metadata));
+    let limits = queue_limits(config);
+    Ok(Replication::start_group_with(store, listener, metadata, settings, limits, outside, (auth, raft))
+        .await?)
+}
+
+fn queue_limits(config: &BrokerConfig) -> QueueLimits {
+    QueueLimits {
+        bytes_max: config.proposal_queue_bytes.min(Pool::AppendQueues.per_broker()),
+        wait_max: Duration::from_millis(config.wait_time_mills_in_send_queue),
+    }
 }
 
 /// Removes the access of other users from the files that another broker or an earlier release has written.
@@ -161,7 +177,7 @@ async fn open_store(
     Ok(opened.map_err(log_failed)??)
 }
 
-async fn open_metadata(config: &BrokerConfig, disk: &Disk) -> Result<Arc<Metadata>, StartError> {
+pub(super) async fn open_metadata(config: &BrokerConfig, disk: &Disk) -> Result<Arc<Metadata>, StartError> {
     let (config, disk) = (config.clone(), disk.clone());
     let opened = spawn_blocking(move || load_metadata(&config, disk).map(Arc::new));
     opened.await.unwrap_or_else(|error| Err(log_failed(error)))

@@ -333,6 +333,8 @@ async fn start_all<'a>(
             raft,
             is_alone: count == 1,
             running: None,
+            dormant: None,
+            is_removed: false,
             rebuilt_at: None,
         };
         match broker.start().await {
@@ -349,17 +351,16 @@ async fn start_all<'a>(
 
 /// Stops all at the same time: each may wait for another replica to take over what it leads.
 async fn stop(brokers: Vec<Supervisor<'_>>, hurry: watch::Receiver<bool>) -> Result<(), String> {
-    let running = brokers.into_iter().filter_map(|broker| broker.running);
-    let stopping: Vec<_> =
-        running.map(|broker| (broker.address(), spawn(broker.leave(hurry.clone())))).collect();
+    let close =
+        |mut broker: Supervisor<'_>| (broker.config.broker_name.clone(), spawn(broker.close(hurry.clone())));
+    let stopping: Vec<_> = brokers.into_iter().map(close).collect();
     let mut result = Ok(());
-    for (address, stopped) in stopping {
+    for (name, stopped) in stopping {
         let stopped = match stopped.await {
             Ok(stopped) => stopped.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        result =
-            result.and(stopped.map_err(|error| format!("cannot shut down the broker at {address}: {error}")));
+        result = result.and(stopped.map_err(|error| format!("cannot shut down broker {name}: {error}")));
     }
     result
 }

@@ -16,6 +16,7 @@ pub(crate) fn group_settings(config: &Loaded<BrokerConfig>) -> Option<GroupSetti
         group: config.broker_name.clone(),
         id: config.raft_self_id()?,
         peers: peers.collect(),
+        locator: None,
         preferred_leaders: config.preferred_leaders(),
         client_address: quorate_protocol::net::join(&config.broker_ip1, config.listen_port),
         bind_address: config.raft_bind_address.clone(),

@@ -64,12 +64,7 @@ impl Running {
 
     /// Waits until the store fails, and returns the cause. The broker must then exit at once.
     pub async fn failed(&self) -> Failure {
-        let mut failed = self.failed.clone();
-        let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
-        match failure {
-            Some(failure) => failure,
-            None => std::future::pending().await,
-        }
+        first_failure(self.failed.clone()).await
     }
 
     /// Stops without waiting for clients to refresh their routes.
@@ -167,5 +162,13 @@ impl Running {
                 () = tokio::time::sleep(OLD_ROUTES_POLL) => {}
             }
         }
+    }
+}
+
+pub(super) async fn first_failure(mut failed: watch::Receiver<Option<Failure>>) -> Failure {
+    let failure = failed.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
+    match failure {
+        Some(failure) => failure,
+        None => std::future::pending().await,
     }
 }

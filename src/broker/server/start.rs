@@ -121,7 +121,7 @@ pub(super) async fn start_reporting(
         &clock,
         store_listener.holding_log().reporting_to(recovery),
         address,
-        Ports { auth: peer_auth.clone(), trust: Arc::clone(&trust), slave_gate },
+        Ports { auth: peer_auth.clone(), trust: Arc::clone(&trust), slave_gate, client: outgoing.client() },
         raft,
     );
     let ((log, metadata), ([listener, fast_listener], grpc_listener)) =

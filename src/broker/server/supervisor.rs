@@ -1,4 +1,5 @@
 //! Runs one broker of a process. A Raft replica stops by itself while its store is fenced, replaced or set aside, and then starts again.
+//! A replica that its group has removed is dormant until the group adds it again.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -6,14 +7,16 @@ use std::time::Duration;
 use quorate_base::env::{Clock, Disk, spawn_blocking};
 use quorate_config::{self as config, BrokerConfig, Loaded};
 use quorate_replication::SavedReplica;
-use quorate_store::{FailureKind, StoreDirectory};
+use quorate_store::{Failure, FailureKind, StoreDirectory};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
+use super::dormant::Dormant;
 use super::endpoints::Endpoints;
 use super::error::{StartError, log_failed};
-use super::running::Running;
+use super::running::{Running, first_failure};
 use super::start::start_reporting;
 use crate::floating::child::Child;
 use crate::manage::stopped;
@@ -37,6 +40,16 @@ enum Stop {
     StartFailed(String),
 }
 
+/// What ends a run of a replica.
+enum Event {
+    Failed(Failure),
+    Claimed,
+    /// The group has removed it, or has added it again.
+    Membership {
+        is_removed: bool,
+    },
+}
+
 /// Loads the configuration of the broker with an index.
 pub(super) type Load<'a> = &'a dyn Fn(usize) -> Result<Loaded<BrokerConfig>, config::Error>;
 
@@ -50,6 +63,9 @@ pub(super) struct Supervisor<'a> {
     /// Whether the process has no other broker. It then exits instead of waiting for an operator.
     pub(super) is_alone: bool,
     pub(super) running: Option<Running>,
+    pub(super) dormant: Option<Dormant>,
+    /// Whether the group has removed the replica since the process started.
+    pub(super) is_removed: bool,
     /// When the replica last stopped or failed to start in order to rebuild its log.
     pub(super) rebuilt_at: Option<Instant>,
 }
@@ -69,6 +85,17 @@ impl Supervisor<'_> {
         };
         if let Some(reason) = self.fence() {
             self.report(&Stop::Fenced(reason));
+            return Ok(());
+        }
+        let root = &self.config.store_path_root_dir;
+        if self.config.enable_dleger_commit_log && (self.is_removed || SavedReplica::is_removed(root)) {
+            self.dormant = Some(Dormant::open(&self.config, self.raft).await?);
+            self.endpoints.removed(self.index);
+            stopped::set(&self.config, None);
+            info!(
+                broker_name = self.config.broker_name,
+                "the replica is stopped, because its group has removed it; it keeps its store, and starts if it is added again"
+            );
             return Ok(());
         }
         let recovery = self.endpoints.recovery(self.index);
@@ -103,18 +130,23 @@ impl Supervisor<'_> {
     /// Returns why the process must exit.
     pub(super) async fn run(&mut self, load: Load<'_>) -> String {
         loop {
-            if let Some(broker) = &self.running {
-                let reason = tokio::select! {
-                    failure = broker.failed() => {
-                        // The disk of a failed store may hang, so only a fence's failure leads to a read.
+            if let Some(event) = self.next_event().await {
+                let reason = match event {
+                    // The disk of a failed store may hang, so only a fence's failure leads to a read.
+                    Event::Failed(failure) => {
                         match (failure.kind == FailureKind::Fenced).then(|| self.fence()).flatten() {
                             Some(reason) => Stop::Fenced(reason),
                             None if failure.kind == FailureKind::Rebuild => Stop::Rebuild(failure.reason),
                             None => return format!("the store failed: {failure}"),
                         }
                     }
-                    () = self.until(StoreDirectory::is_claimed), if self.config.enable_dleger_commit_log => Stop::Claimed,
+                    Event::Claimed => Stop::Claimed,
+                    Event::Membership { is_removed } => {
+                        self.follow_membership(is_removed).await;
+                        continue;
+                    }
                 };
+                self.is_removed = false;
                 if let Err(error) = self.stop(&reason).await {
                     return format!("the store failed, and its rebuild cannot be prepared: {error}");
                 }
@@ -131,10 +163,57 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Returns `None` if the store is not open.
+    async fn next_event(&self) -> Option<Event> {
+        let (replication, failed) = match (&self.running, &self.dormant) {
+            (Some(running), _) => (&running.broker.context.replication, &running.failed),
+            (None, dormant) => dormant.as_ref().map(|dormant| (&dormant.replication, &dormant.failed))?,
+        };
+        Some(tokio::select! {
+            biased;
+            failure = first_failure(failed.clone()) => Event::Failed(failure),
+            () = self.until(StoreDirectory::is_claimed), if self.config.enable_dleger_commit_log => Event::Claimed,
+            () = replication.removed(), if self.running.is_some() => Event::Membership { is_removed: true },
+            readmitted = replication.readmitted(), if self.running.is_none() => match readmitted {
+                Ok(()) => Event::Membership { is_removed: false },
+                Err(error) => Event::Failed(Failure { kind: FailureKind::Broken, reason: error.to_string() }),
+            },
+        })
+    }
+
+    /// Closes the store, and opens it again as a dormant replica or as a broker. After an error, the caller repeats the start.
+    async fn follow_membership(&mut self, is_removed: bool) {
+        self.is_removed = is_removed;
+        self.endpoints.removed(self.index);
+        // Clients may still have a route to a removed replica.
+        let (_patient, hurry) = watch::channel(!is_removed);
+        if let Err(error) = self.close(hurry).await {
+            warn!(broker_name = self.config.broker_name, %error, "the store did not close cleanly");
+        }
+        let deadline = Instant::now() + RELEASE_LIMIT;
+        while matches!(self.start().await, Err(StartError::Log(_))) && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops the broker or the dormant replica, and closes the store.
+    pub(super) fn close(
+        &mut self,
+        hurry: watch::Receiver<bool>,
+    ) -> impl Future<Output = Result<(), quorate_replication::Error>> + use<> {
+        let open = (self.running.take(), self.dormant.take());
+        async move {
+            match open {
+                (Some(broker), _) => broker.leave(hurry).await,
+                (None, Some(dormant)) => dormant.replication.stop().await,
+                (None, None) => Ok(()),
+            }
+        }
+    }
+
     async fn stop(&mut self, reason: &Stop) -> Result<(), quorate_replication::Error> {
         self.report(reason);
-        let Some(broker) = self.running.take() else { return Ok(()) };
-        let stopped = broker.stop().await;
+        let stopped = self.close(watch::channel(true).1).await;
         if let Stop::Rebuild(_) = reason {
             self.rebuilt_at = Some(Instant::now());
             return stopped;

@@ -256,17 +256,18 @@ impl Context {
         self.placement().standbys.contains(&id) && !self.is_voter(id)
     }
 
-    /// Returns the ids of the other members, and of those in `dLegerPeers`.
+    /// Returns the ids of the other members, and of the known peers.
     pub(crate) fn others(&self) -> BTreeSet<u64> {
-        let members = self.shared.membership();
-        let known = members.nodes().map(|(id, _)| *id).chain(self.settings.peers.iter().map(|peer| peer.id));
+        let (members, peers) = (self.shared.membership(), self.settings.known_peers());
+        let known = members.nodes().map(|(id, _)| *id).chain(peers.iter().map(|peer| peer.id));
         known.filter(|id| *id != self.id()).collect()
     }
 
     pub(crate) fn raft_address(&self, id: u64) -> Option<String> {
         let known =
             self.newest_membership().get_node(&id).map(|member| self.connections.address_of(id, member));
-        known.or_else(|| self.settings.address_of(id).cloned())
+        let located = || self.settings.located().into_iter().find(|peer| peer.id == id);
+        known.or_else(|| Some(located()?.address)).or_else(|| self.settings.address_of(id).cloned())
     }
 
     pub(crate) async fn hello(&self, id: u64, address: &str) -> Result<HelloResponse, String> {

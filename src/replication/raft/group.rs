@@ -21,7 +21,7 @@ use super::context::Context;
 use super::election::{EarlyElection, ElectionTimer};
 use super::fitness::Fitness;
 use super::leadership::{Followers, Lease, Placer, RolePublisher, Transfer, send_heartbeats};
-use super::membership::{Features, ForcedPromotion, Join, Members, check_before_open};
+use super::membership::{Features, ForcedPromotion, Join, Members, Removal, check_before_open};
 use super::peers::{Addresses, Contact, Fence, LogStart};
 use super::proposer::Proposer;
 use super::recovery::{CatchUp, Restrictions, divergence, rebuild, scrub_and_repair};
@@ -71,7 +71,8 @@ pub(crate) struct Group {
     pub(crate) features: Arc<Features>,
     pub(crate) members: Members,
     pub(crate) forced_promotion: ForcedPromotion,
-    pub(super) join: Arc<Join>,
+    pub(crate) join: Arc<Join>,
+    pub(crate) removal: Removal,
     /// Runs openraft, the connections and the tasks that exchange messages with them.
     pub(super) strand: Strand,
     tasks: Mutex<Vec<Joined<()>>>,
@@ -207,6 +208,7 @@ impl Group {
             replica.identity,
         );
         let join = Arc::new(Join::new(ctx(), restrictions.clone(), features.clone(), replica));
+        let removal = Removal::new(ctx(), contact.clone());
         let group = Arc::new(Self {
             context,
             fitness,
@@ -227,6 +229,7 @@ impl Group {
             members,
             forced_promotion,
             join,
+            removal,
             strand,
             tasks: Mutex::default(),
             maintenance: Mutex::new(Some(maintenance)),
@@ -256,6 +259,9 @@ impl Group {
             },
             |group| Box::pin(group.purger.run()),
         ]);
+        if group.context.settings.locator.is_some() {
+            group.spawn_apart(&[|group| Box::pin(group.removal.run())]);
+        }
         Ok(group)
     }
 

@@ -44,6 +44,11 @@ impl SavedReplica {
     pub fn fence(root: &Path) -> Option<String> {
         Files::read_only(root.join("raft")).fenced().ok().flatten()
     }
+
+    /// Returns whether a store is marked as removed from its group.
+    pub fn is_removed(root: &Path) -> bool {
+        Files::read_only(root.join("raft")).is_removed().unwrap_or(false)
+    }
 }
 
 /// Returns the metadata of a snapshot, and the next offset of each queue of a topic.

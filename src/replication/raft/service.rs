@@ -15,7 +15,7 @@ use super::context::Context;
 use super::election::EarlyElection;
 use super::fitness::Fitness;
 use super::leadership::{Lease, Transfer};
-use super::membership::{Features, Join};
+use super::membership::{Features, Join, committed_membership};
 use super::peers::{Addresses, Contact, Fence, Leader, LogStart};
 use super::recovery::{Restrictions, divergence};
 use super::storage::Raft;
@@ -92,6 +92,7 @@ impl Local for Service {
             divergence: context.divergence(),
             mark: self.restrictions.reversion.mark(context).map(Into::into),
             seen: self.seen(from),
+            committed_membership: committed_membership(context, &membership),
         }
     }
 
@@ -104,7 +105,7 @@ impl Local for Service {
             let settings = &self.context.settings;
             let Some(trust) = &settings.trust else { return Ok(()) };
             let membership = self.context.newest_membership();
-            let mut addresses = Vec::from_iter(settings.peers.iter().map(|peer| peer.address.clone()));
+            let mut addresses = Vec::from_iter(settings.known_peers().into_iter().map(|peer| peer.address));
             addresses.extend(membership.nodes().map(|(_, member)| member.raft_address.clone()));
             // Only members learn the identity of a store, so one that has moved or is behind NAT proves itself by that.
             let is_secret = |identity: u128| {

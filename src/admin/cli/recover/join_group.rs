@@ -193,8 +193,8 @@ async fn check_settings(
     let others =
         Vec::from_iter(leader.members.iter().filter(|member| Some(member.id) != config.raft_self_id()));
     ensure!(
-        config.raft_peers().iter().any(|peer| others.iter().any(|member| member.id == peer.id)),
-        "dLegerPeers lists no member of the group; add {}",
+        config.raft_peers().len() > 1,
+        "dLegerPeers lists no other replica, so an empty store would start a group of its own; add {}",
         Vec::from_iter(others.iter().map(|member| format!("n{}-{}", member.id, member.raft_address)))
             .join(";")
     );

@@ -1,6 +1,6 @@
 //! Finds settings that should be equal within a broker group or a cluster, and are not.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::ops::health::finding::Severity::{Error, Warning};
 use crate::ops::health::finding::{Finding, Severity};
@@ -19,7 +19,7 @@ enum Among {
 }
 
 /// The keys that should be equal, and the consequence if they are not.
-const RULES: [(Among, Severity, &[&str], &str); 11] = [
+const RULES: [(Among, Severity, &[&str], &str); 10] = [
     (Among::Group, Error, &["mappedFileSizeCommitLog"], "replication fails at the end of a segment"),
     (
         Among::Cluster,
@@ -33,7 +33,6 @@ const RULES: [(Among, Severity, &[&str], &str); 11] = [
         &["flushDiskType"],
         "durability depends on which replicas acknowledge a message",
     ),
-    (Among::Site, Warning, &["dLegerPeers"], "a replica that loses its store may not find its group"),
     (
         Among::Site,
         Warning,
@@ -92,9 +91,14 @@ pub(super) fn mismatches(groups: &[BrokerGroup]) -> Vec<Finding> {
 }
 
 fn compare(among: Among, subject: &str, members: Vec<&Member>) -> Vec<Finding> {
+    // The group's list takes precedence over the files.
+    let has_preference = members
+        .iter()
+        .filter_map(|member| member.raft.as_ref())
+        .any(|status| status.preferred_leaders.is_some());
     let mut findings = Vec::new();
     for (_, severity, keys, consequence) in RULES.into_iter().filter(|rule| rule.0 == among) {
-        for key in keys {
+        for key in keys.iter().filter(|key| !(has_preference && key.starts_with("preferredLeaderId"))) {
             let mut values: BTreeMap<String, Vec<&str>> = BTreeMap::new();
             for member in &members {
                 // A release that lacks a key does not list it.
@@ -132,10 +136,6 @@ fn normalize(key: &str, value: &str) -> String {
     if key == "grpcServerPort" {
         return if value.trim() == "0" { "off" } else { "on" }.into();
     }
-    if key == "dLegerPeers" {
-        let peers: BTreeSet<_> = value.split(';').map(str::trim).filter(|peer| !peer.is_empty()).collect();
-        return Vec::from_iter(peers).join(";");
-    }
     value.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -148,9 +148,7 @@ mod tests {
     #[test]
     fn every_compared_key_exists() {
         let mut config = BrokerConfig::default();
-        for optional in
-            [&mut config.dleger_peers, &mut config.preferred_leader_id, &mut config.preferred_leader_ids]
-        {
+        for optional in [&mut config.preferred_leader_id, &mut config.preferred_leader_ids] {
             *optional = Some("n0".into());
         }
         let all = Loaded::of(config).to_properties();

@@ -221,8 +221,7 @@ fn settings_that_differ_are_listed_with_their_brokers() {
     let listed = r#""1" on h0:10911, h2:10911; "2" on h1:10911"#;
     with("mappedFileSizeCommitLog", ["1", "2", "1"]).finds(Error, "settings", listed);
     with("aclEnable", ["true", "false", "true"]).finds(Error, "settings", "cluster : aclEnable differs");
-    with("dLegerPeers", ["n0-a;n1-b", "n0-a", "n0-a"]).finds(Warning, "settings", "dLegerPeers differs");
-    with("dLegerPeers", ["n0-a;n1-b", "n1-b; n0-a", "n0-a;n1-b;"]).finds_nothing();
+    with("dLegerPeers", ["n0-a;n1-b", "n0-a", "n0-a"]).finds_nothing();
     with("listenPort", ["1", "2", "3"]).finds_nothing();
 }
 

@@ -53,10 +53,13 @@ pub(super) fn unjoined(group: &BrokerGroup) -> Option<Finding> {
     let is_replacement = lineage
         .as_ref()
         .is_some_and(|lineage| lineage.parent.is_some() && !lineage.is_copy() && !lineage.is_isolated());
-    let may_still_serve = is_replacement && absent.len() >= members.len().clamp(1, 2);
+    // A group that has its full size again has replaced the absent replicas.
+    let is_short = members.len() < peers.len();
+    let may_still_serve = is_replacement && is_short && absent.len() >= members.len().clamp(1, 2);
     let is_fragile = members.iter().filter(|member| member.voter).count() < 3 && !absent.is_empty();
     let mut problem = format!("dLegerPeers lists replicas that are not members: {}", absent.join(", "));
-    let mut remedy = "Run mqadmin joinGroup on their hosts, or remove them from dLegerPeers.".to_owned();
+    let mut remedy =
+        "Run mqadmin joinGroup on their hosts, or add other replicas with mqadmin addPeer.".to_owned();
     if may_still_serve {
         problem.push_str(
             "; if they are running the replaced group and are only cut off, it still acknowledges sends that no \

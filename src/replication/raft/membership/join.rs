@@ -4,9 +4,12 @@
 //! resume its old place. Each store has an identity, which the membership records, so the group can tell a new store from the old
 //! one. A group is bootstrapped only when all its members report that they are new or blank: the member that bootstrapped it
 //! before may have lost power before the first entry was synced.
+//!
+//! `dLegerPeers` may name none of the present members, so the replica also asks those that the locator finds.
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ use crate::raft::storage::{Raft, ReplicaFile};
 use crate::raft::transport::wire;
 use crate::raft::transport::wire::HelloResponse;
 use crate::raft::types::Member;
-use crate::{Error, GroupSettings};
+use crate::{Error, GroupSettings, Peer};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the members of a group take to start one after the other. A longer wait is logged as a warning.
@@ -37,6 +40,7 @@ pub(crate) struct Join {
     features: Arc<Features>,
     replica: Mutex<ReplicaFile>,
     stranger: Mutex<Option<(u64, Instant)>>,
+    is_unassigned: AtomicBool,
 }
 
 /// The conclusion from the other replicas' responses.
@@ -48,6 +52,8 @@ enum JoinDecision {
     Bootstrap(BTreeMap<u64, Member>),
     /// Other members are still starting.
     Starting(String),
+    /// The group runs without this replica, which may be intended.
+    Unassigned(String),
     /// An operator may have to act.
     Wait(String),
 }
@@ -62,7 +68,13 @@ impl Join {
         features: Arc<Features>,
         replica: ReplicaFile,
     ) -> Self {
-        Self { context, restrictions, features, replica: Mutex::new(replica), stranger: Mutex::default() }
+        let (stranger, is_unassigned) = Default::default();
+        Self { context, restrictions, features, replica: Mutex::new(replica), stranger, is_unassigned }
+    }
+
+    /// Returns whether this replica waits for a running group to add it.
+    pub(crate) fn is_unassigned(&self) -> bool {
+        self.is_unassigned.load(Ordering::Relaxed)
     }
 
     pub(crate) fn replica(&self) -> ReplicaFile {
@@ -117,7 +129,11 @@ impl Join {
         }
         let (since, mut logged) = (Instant::now(), None);
         loop {
-            let (is_warning, reason) = match context.until_stopped(self.attempt(start_raft.as_mut())).await {
+            let decision = context.until_stopped(self.attempt(start_raft.as_mut())).await;
+            self.is_unassigned
+                .store(matches!(decision, Some(Ok(JoinDecision::Unassigned(_)))), Ordering::Relaxed);
+            let (is_warning, reason) = match decision {
+                Some(Ok(JoinDecision::Unassigned(reason))) => (false, reason),
                 Some(Ok(JoinDecision::Starting(reason))) => (since.elapsed() >= STARTING, reason),
                 Some(Ok(JoinDecision::Wait(reason))) => (true, reason),
                 Some(Ok(JoinDecision::Join | JoinDecision::Bootstrap(_))) | None => return,
@@ -144,17 +160,18 @@ impl Join {
     ) -> Result<JoinDecision, String> {
         let (context, settings) = (&self.context, &self.context.settings);
         let identity = self.replica().identity;
-        let peers = settings.peers.iter().filter(|peer| peer.id != settings.id);
-        let hellos = peers.map(|peer| async move {
-            (peer.id, peer.address.clone(), context.hello(peer.id, &peer.address).await)
-        });
-        let answers = join_all(hellos).await;
+        let located = settings.located();
+        // In protected mode, the members would log each Hello as an intrusion.
+        if self.is_own(&located) && located.iter().all(|peer| peer.id != settings.id) {
+            return Ok(unassigned(&settings.group, settings.id));
+        }
+        let answers = self.greet(&settings.peers).await;
         let hellos = || answers.iter().filter_map(|(id, _, hello)| Some((*id, hello.as_ref().ok()?)));
         if let Some(reason) = outdated::obstacle(hellos()) {
             return Ok(JoinDecision::Wait(reason));
         }
         let own = settings.address_of(settings.id).cloned().unwrap_or_default();
-        let verdict = match judge(&settings.group, settings.id, identity, own, &answers) {
+        let verdict = match judge(&settings.group, settings.id, identity, own.clone(), &answers) {
             JoinDecision::Bootstrap(_) if !self.is_blank() => {
                 JoinDecision::Wait("this replica has lost its log entries".into())
             }
@@ -163,6 +180,7 @@ impl Join {
             }
             verdict => verdict,
         };
+        let verdict = self.consult_located(verdict, own).await;
         match &verdict {
             JoinDecision::Join => drop(self.start(start_raft).await?),
             JoinDecision::Bootstrap(members) => {
@@ -174,9 +192,51 @@ impl Join {
                 let initialized = raft.initialize(members.clone()).await;
                 initialized.map_err(|error| format!("cannot bootstrap the group: {error}"))?;
             }
-            JoinDecision::Starting(_) | JoinDecision::Wait(_) => {}
+            JoinDecision::Starting(_) | JoinDecision::Unassigned(_) | JoinDecision::Wait(_) => {}
         }
         Ok(verdict)
+    }
+
+    async fn greet(&self, peers: &[Peer]) -> Vec<Answer> {
+        let others = peers.iter().filter(|peer| peer.id != self.context.id());
+        let hellos = others.map(|peer| async move {
+            (peer.id, peer.address.clone(), self.context.hello(peer.id, &peer.address).await)
+        });
+        join_all(Vec::from_iter(hellos)).await
+    }
+
+    /// Returns whether a located group has a member of `dLegerPeers`. Otherwise it may only share the name with a new group.
+    fn is_own(&self, located: &[Peer]) -> bool {
+        located.iter().any(|peer| self.context.settings.peers.contains(peer))
+    }
+
+    /// Corrects the verdict of `dLegerPeers`, whose replicas may have been removed, replaced or wiped.
+    async fn consult_located(&self, verdict: JoinDecision, address: String) -> JoinDecision {
+        let settings = &self.context.settings;
+        match verdict {
+            JoinDecision::Join => return verdict,
+            JoinDecision::Bootstrap(_) => settings.locate().await,
+            _ => {}
+        }
+        let located = settings.located();
+        let is_own = self.is_own(&located);
+        if located.is_empty() || (!is_own && matches!(verdict, JoinDecision::Bootstrap(_))) {
+            return verdict;
+        }
+        if located.iter().all(|peer| peer.id != settings.id) {
+            return unassigned(&settings.group, settings.id);
+        }
+        let answers = self.greet(&located).await;
+        match (verdict, judge(&settings.group, settings.id, self.replica().identity, address, &answers)) {
+            (_, JoinDecision::Join) => JoinDecision::Join,
+            (verdict, _) if !is_own => verdict,
+            (_, of_located @ JoinDecision::Wait(_)) => of_located,
+            (JoinDecision::Bootstrap(_), _) => JoinDecision::Wait(format!(
+                "{} is running, but its members do not respond on their Raft ports",
+                settings.group
+            )),
+            (verdict, _) => verdict,
+        }
     }
 
     /// Returns a difference between the members' settings that prevents a bootstrap.
@@ -202,6 +262,13 @@ impl Join {
         lock(&self.replica).joined = true;
         start_raft.await.map_err(|error| error.to_string())
     }
+}
+
+fn unassigned(group: &str, id: u64) -> JoinDecision {
+    JoinDecision::Unassigned(format!(
+        "n{id} is not a member of the group; add it with: mqadmin addPeer -g {group} -i n{id} -p HOST:PORT, or its host with \
+         mqadmin addHost"
+    ))
 }
 
 fn judge(group: &str, id: u64, identity: u128, address: String, answers: &[Answer]) -> JoinDecision {
@@ -233,12 +300,7 @@ fn judge(group: &str, id: u64, identity: u128, address: String, answers: &[Answe
                      moved. Restore that store, or continue with this empty one by running: {remedy}"
                 )));
             }
-            None if !answer.members.is_empty() => {
-                begun = Some(JoinDecision::Wait(format!(
-                    "n{id} is not a member of the group; add it with: mqadmin addPeer -g {group} -i n{id} \
-                     -p HOST:PORT"
-                )));
-            }
+            None if !answer.members.is_empty() => begun = Some(unassigned(group, id)),
             // A blank replica joined a group whose first entry was lost, and has nothing to lose.
             None if answer.joined && !answer.blank => {
                 let reason = format!("n{peer} has joined the group before and is still starting");
@@ -327,7 +389,7 @@ mod tests {
             &judge("g", 0, 7, "new:1".into(), &all),
             "removePeer -g g -i n0, then addPeer -g g -i n0 -p new:1",
         );
-        waits(&judge("g", 3, 7, String::new(), &all), "addPeer");
+        assert_eq!(judge("g", 3, 7, String::new(), &all), unassigned("g", 3));
         // One that was in a group and knows nothing yet is not new either.
         let all = [answer(1, true, &[]), answer(2, false, &[])];
         starts(&judge("g", 0, 100, String::new(), &all), "still starting");

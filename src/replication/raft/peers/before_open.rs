@@ -13,16 +13,18 @@ pub(crate) async fn greet_members(
     settings: &GroupSettings,
     identity: u128,
     sockets: Sockets,
-) -> (Connections, Vec<(&Peer, HelloResponse)>) {
+) -> (Connections, Vec<(Peer, HelloResponse)>) {
     let own = Replica { group: settings.group.clone(), id: settings.id, identity };
     let timing = Timing::new(settings.heartbeat(), settings.lease());
     let connections = Connections::new(own, timing, sockets, Strand::default());
     let identity = wire::identity_to_bytes(identity);
-    let requests = settings.peers.iter().filter(|peer| peer.id != settings.id).map(async |peer| {
-        let hello = connections.hello(peer.id, &peer.address, HELLO_TIMEOUT).await.ok()?;
-        // Any other replica belongs to another group of this name.
-        hello.members.iter().any(|member| member.identity == identity).then_some((peer, hello))
-    });
+    settings.locate().await;
+    let requests =
+        settings.known_peers().into_iter().filter(|peer| peer.id != settings.id).map(async |peer| {
+            let hello = connections.hello(peer.id, &peer.address, HELLO_TIMEOUT).await.ok()?;
+            // Any other replica belongs to another group of this name.
+            hello.members.iter().any(|member| member.identity == identity).then_some((peer, hello))
+        });
     let hellos = join_all(Vec::from_iter(requests)).await.into_iter().flatten().collect();
     (connections, hellos)
 }

@@ -88,7 +88,9 @@ pub(crate) async fn after_failed_open(
     let (threads, examined) = (disk.threads().clone(), (config.clone(), disk.clone()));
     let found = blocking(&threads, move || Corrupt::find(&examined.0, &examined.1)).await.ok().flatten();
     let is_own = |found: &Corrupt| found.replica.group == settings.group && found.replica.id == settings.id;
-    let Some(corrupt) = found.filter(|found| is_own(found) && settings.peers.len() > 1) else {
+    settings.locate().await;
+    let has_peers = settings.known_peers().iter().any(|peer| peer.id != settings.id);
+    let Some(corrupt) = found.filter(|found| is_own(found) && has_peers) else {
         return Error::Failed(error.to_string());
     };
     let last = match last_of_leader(&corrupt, config.segment_bytes, settings, sockets).await {

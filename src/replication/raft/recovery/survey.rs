@@ -113,6 +113,8 @@ pub(super) async fn survey_logs(
     let configured =
         context.settings.peers.iter().map(|peer| Seat { id: peer.id, member: None, is_voter: true });
     let configured: Vec<Seat> = configured.collect();
+    let located = context.settings.located().into_iter();
+    let located = Vec::from_iter(located.map(|peer| Seat { id: peer.id, member: None, is_voter: true }));
     let mut reports: BTreeMap<_, Result<Report, Absence>> = BTreeMap::new();
     loop {
         let responses = || reports.values().flatten();
@@ -140,7 +142,7 @@ pub(super) async fn survey_logs(
             members.iter().filter(is_needed).filter(|seat| seat.id != context.id()).collect();
         // An outdated membership may name none of the current members.
         let is_outdated = trusts(0, 0).is_err() || decide(Act::CountVote) == Err(Rule::Reverted);
-        let others = configured.iter().filter(|seat| seat.id != context.id() && is_outdated);
+        let others = configured.iter().chain(&located).filter(|seat| seat.id != context.id() && is_outdated);
         let new = needed.iter().copied().chain(others).filter(|seat| !reports.contains_key(&seat.key()));
         let new = join_all(Vec::from_iter(new.map(|seat| report_of(context, seat.clone())))).await;
         if new.is_empty() {
@@ -161,7 +163,10 @@ async fn report_of(context: &Context, seat: Seat) -> ((u64, Option<u128>), Resul
 
 async fn ask(context: &Context, id: u64, member: Option<&Member>) -> Result<Report, Absence> {
     let address = member.map(|member| context.connections.address_of(id, member));
-    let address = address.or_else(|| context.settings.address_of(id).cloned()).ok_or(Absence::Unreachable)?;
+    let address = address
+        .or_else(|| context.settings.address_of(id).cloned())
+        .or_else(|| context.raft_address(id))
+        .ok_or(Absence::Unreachable)?;
     let Ok(hello) = context.hello(id, &address).await else {
         let moved = context.moved_without_store(id, &address).await;
         return Err(if moved.is_some() { Absence::StoreLost } else { Absence::Unreachable });

@@ -18,6 +18,7 @@
 //! | `rebuild` | the number of the directory to which the log is being moved | a crash in between: completed at the start |
 //! | `excluded` | the stores of the group that this replica left in a forced promotion | following the old site's leader |
 //! | `fenced` | text: why this store must not serve again | an old site that accepts writes after a restart |
+//! | `removed` | nothing; the group has removed this replica | a removed replica that serves clients after a restart |
 //! | `grant` | the longest lease that this replica may have granted | a vote within that lease after a restart with a lower timeout |
 //! | `runs` | the starts of this store, and whether it has gone back in time | an old disk image that votes as if it had its later entries |
 //! | `sightings` | the latest state of each other store; overwritten in place | a witness that restarts |
@@ -462,6 +463,18 @@ impl Files {
 
     pub(crate) fn save_fenced(&self, reason: &str) -> io::Result<()> {
         self.disk.replace_without_backup(&self.folder.join("fenced"), reason.as_bytes())
+    }
+
+    pub(crate) fn is_removed(&self) -> io::Result<bool> {
+        self.disk.exists(&self.folder.join("removed"))
+    }
+
+    pub(crate) fn save_removed(&self, is_removed: bool) -> io::Result<()> {
+        match (self.is_removed()?, is_removed) {
+            (false, true) => self.disk.replace_without_backup(&self.folder.join("removed"), &[]),
+            (true, false) => self.remove("removed"),
+            _ => Ok(()),
+        }
     }
 
     /// Returns why this replica has stopped taking part, if it has found two histories.

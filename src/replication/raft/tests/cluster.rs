@@ -205,6 +205,7 @@ impl Cluster {
             group: self.group.clone(),
             id: id as u64,
             peers: self.peers[self.listed.clone()].to_vec(),
+            locator: None,
             preferred_leaders: self.preferred.clone(),
             client_address: format!("127.0.0.1:{}", 1000 + id),
             bind_address,

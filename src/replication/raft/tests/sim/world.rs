@@ -106,6 +106,7 @@ impl World {
             group: GROUP.into(),
             id: id as u64,
             peers: peers.collect(),
+            locator: None,
             preferred_leaders: Vec::new(),
             client_address: format!("c{id}:1000"),
             bind_address: self.net.name(id),
