@@ -25,6 +25,7 @@ mod group_admin;
 mod grpc_receives;
 mod grpc_sends;
 mod grpc_sessions;
+mod hosts;
 mod idempotence;
 mod identity;
 mod ignored_settings;

@@ -260,7 +260,7 @@ def replace_disk(hosts: list[Host]) -> None:
     Section("maintenance", "Check health").show(first, "health", exit_code=1)
     host.run(section.command("stop").replace("quorate-broker", ""))
     host.run(f"mount -t tmpfs none /var/lib/quorate; {section.command('chown')}; {section.command('systemctl start')}")
-    section.show(host, "rejoin")
+    first.run(section.command("replaceHost"))
     first.run(section.command("health"))
     await_preferred_leaders(hosts)
     assert first.read("Kept") == before

@@ -52,7 +52,7 @@ pub(super) struct BalanceLeaders {
     /// Balance only the groups of this cluster
     #[arg(short = 'c', long = "clusterName")]
     cluster: Option<String>,
-    /// Spread the leaders over the hosts in dLegerPeers, or over the replicas' zones
+    /// Spread the leaders over the replicas' hosts, or over their zones
     #[arg(long, value_enum, default_value = "host")]
     by: By,
     /// Show the plan without changing anything
@@ -75,27 +75,39 @@ impl BalanceLeaders {
         }
         print(&plan, out)?;
         out.json(&json!({ "dryRun": self.dry_run, "groups": plan }))?;
-        let moves = plan.iter().filter(|group| group.current_id != group.preferred_id).count();
         if self.dry_run {
-            return Ok(out.line(format_args!("Leaders to move: {moves}. Nothing was changed."))?);
+            return Ok(out.line(format_args!("Leaders to move: {}. Nothing was changed.", moves(&plan)))?);
         }
-        let mut accepted = Vec::new();
-        for assignment in &plan {
-            let set =
-                leaders::set_preferred(session, target(assignment), &assignment.preferred_leaders).await;
-            if out.or_problem(set.with_context(|| assignment.group.clone())).is_some() {
-                accepted.push(assignment);
-            }
-        }
-        out.line(format_args!("Leaders to move: {moves}. Groups updated: {}.", accepted.len()))?;
-        let Some(seconds) = self.wait else { return Ok(()) };
-        let deadline = Instant::now() + Duration::from_secs(seconds.into());
-        for assignment in accepted {
-            let moved = await_leader(session, assignment, deadline).await;
-            out.or_problem(moved);
-        }
-        Ok(())
+        apply(session, &plan, self.wait, out).await
     }
+}
+
+fn moves(plan: &[Assignment]) -> usize {
+    plan.iter().filter(|group| group.current_id != group.preferred_id).count()
+}
+
+/// Sets the preferred leaders, and waits up to `wait` seconds until they lead.
+pub(super) async fn apply(
+    session: &Session,
+    plan: &[Assignment],
+    wait: Option<u32>,
+    out: &mut Output<'_>,
+) -> Result<()> {
+    let mut accepted = Vec::new();
+    for assignment in plan {
+        let set = leaders::set_preferred(session, target(assignment), &assignment.preferred_leaders).await;
+        if out.or_problem(set.with_context(|| assignment.group.clone())).is_some() {
+            accepted.push(assignment);
+        }
+    }
+    out.line(format_args!("Leaders to move: {}. Groups updated: {}.", moves(plan), accepted.len()))?;
+    let Some(seconds) = wait else { return Ok(()) };
+    let deadline = Instant::now() + Duration::from_secs(seconds.into());
+    for assignment in accepted {
+        let moved = await_leader(session, assignment, deadline).await;
+        out.or_problem(moved);
+    }
+    Ok(())
 }
 
 fn target(assignment: &Assignment) -> RaftTarget<'_> {

@@ -26,6 +26,7 @@ mod group_config;
 mod ha;
 mod health;
 mod history;
+mod hosts;
 mod inapplicable;
 mod java;
 mod json_input;

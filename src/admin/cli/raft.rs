@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use quorate_client::{Rejection, Request, Role, request};
+use quorate_client::{Request, Role, request};
 use quorate_protocol::remoting::body::{BrokerData, RaftMember, RaftStatus};
 use quorate_protocol::remoting::header::{RaftAddPeerRequestHeader, RaftPeerRequestHeader};
 use serde_json::json;
@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use crate::client::{CALL_TIMEOUT, RaftTarget, Session, addresses_of, statuses_of};
 use crate::ops::backup::archive_lag;
-use crate::ops::raft::{self, RaftGroup, Replica, group_of_replica, peer_id, transfer_leader};
+use crate::ops::raft::{
+    self, RaftGroup, Replica, group_of_replica, is_unreachable, peer_id, transfer_leader,
+};
 use crate::program::Output;
 
 /// The lag, in entries, from which a voter is reported. Fewer can be in flight at any moment.
@@ -250,13 +252,6 @@ impl Target {
             tokio::time::sleep(START_PAUSE).await;
         }
     }
-}
-
-/// This rejection has no response code of its own.
-fn is_unreachable(error: &anyhow::Error, id: u64) -> bool {
-    error.downcast_ref::<Rejection>().is_some_and(|refused| {
-        refused.remark.starts_with(&format!("n{id} at ")) && refused.remark.contains(" is unreachable: ")
-    })
 }
 
 /// Options of `addPeer`.

@@ -9,9 +9,9 @@ use super::recover::{join_group, restore_group, restore_topic};
 use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, create_secrets, dead_letters, drain, explain, export, group, group_config, ha, health,
-    history, leaders, lite, maintenance, message, message_history, migrate, namesrv, offset, order_conf,
-    print, producer, query_cq, quota, raft, retention, rolling_restart, send, send_latency, standby,
-    static_topic, stats, sync, tier_pins, topic, trace, transactions, upgrade, user,
+    history, hosts, leaders, lite, maintenance, message, message_history, migrate, namesrv, offset,
+    order_conf, print, producer, query_cq, quota, raft, retention, rolling_restart, send, send_latency,
+    standby, static_topic, stats, sync, tier_pins, topic, trace, transactions, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -86,6 +86,12 @@ commands! {
         setPreferredLeaders => leaders::SetPreferredLeaders::run,
         /// Spread the leaders of all Raft groups evenly over hosts or zones
         balanceLeaders => leaders::BalanceLeaders::run,
+        /// Add hosts, and move a share of the replicas and leaders onto them
+        addHost => hosts::AddHost::run,
+        /// Replace a host that has failed or lost its disk, at the same or another address
+        replaceHost => hosts::ReplaceHost::run,
+        /// Move all replicas of a host to the other hosts
+        retireHost => hosts::RetireHost::run,
         /// Add a replica to a Raft group
         addPeer => raft::AddPeer::run,
         /// Remove a replica from a Raft group

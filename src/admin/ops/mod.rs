@@ -35,6 +35,7 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod record;
+pub(crate) mod relocation;
 pub(crate) mod retention;
 pub(crate) mod rolling_restart;
 pub(crate) mod running_info;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
-use quorate_client::{GroupView, Role, request};
+use quorate_client::{GroupView, Rejection, Role, request};
 use quorate_protocol::remoting::body::{BrokerData, RaftMember, RaftStatus};
 use quorate_protocol::remoting::header::RaftTransferLeaderRequestHeader;
 use serde::Serialize;
@@ -198,6 +198,13 @@ pub(crate) async fn transfer_leader(
         }
         tokio::time::sleep(LEADER_PAUSE).await;
     }
+}
+
+/// Returns whether the leader cannot reach replica `id`. This rejection has no response code of its own.
+pub(crate) fn is_unreachable(error: &anyhow::Error, id: u64) -> bool {
+    error.downcast_ref::<Rejection>().is_some_and(|refused| {
+        refused.remark.starts_with(&format!("n{id} at ")) && refused.remark.contains(" is unreachable: ")
+    })
 }
 
 /// Reads `n3` or `3`.

@@ -1,10 +1,13 @@
 //! What the product's own tools and servers can do from a foreign address.
 
+use quorate_base::env::Disk;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{OUTSIDE, PROTECTED, Site};
-use crate::harness::{GROUP, Mqadmin, Outgoing, Peer, Servers, request, texts, update_topic, wait};
+use crate::harness::{
+    GROUP, Mqadmin, Outgoing, Peer, STABLE_LEADER, Servers, request, texts, update_topic, wait,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
@@ -90,6 +93,29 @@ async fn a_foreign_server_gets_neither_the_log_nor_a_route_until_an_operator_adm
     let trust = format!("updateNamesrvConfig -k trustedAddresses -v {}", net.ipv4(50));
     site.mqadmin_on(OUTSIDE, &trust).exits(0, "success");
     site.name_server().await_master("foreign", &format!("{}:10921", net.node(1))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn an_empty_replica_admits_a_leader_that_its_file_does_not_list() {
+    let mut site = Site::start(&[]).await;
+    let outside = site.net().node(OUTSIDE);
+    let peers =
+        Vec::from_iter(site.replicas.iter().map(|it| format!("n{}-{}", it.id, it.raft_address))).join(";");
+    let raft = format!("brokerName={GROUP} enableDLegerCommitLog=true dLegerGroup={GROUP} dLegerSelfId=n3");
+    let own = format!("namesrvAddr={} dLegerPeers={peers};n3-{outside}:10913", site.namesrv_addr);
+    let _added = site.start_broker(OUTSIDE, 10911, &format!("{raft} {own} {}", STABLE_LEADER.join(" ")));
+    site.mqadmin_on(0, &format!("addPeer -g {GROUP} -i n3 -p {outside}:10913")).exits(0, "");
+    site.mqadmin_on(0, "health --wait 90").exits(0, "");
+    site.mqadmin_on(0, &format!("transferLeader -g {GROUP} -i n3")).exits(0, "n3 at");
+    let leader = Peer::new(format!("{outside}:10911"));
+    leader.send_texts("T", &["kept"]).await;
+
+    site.kill(1);
+    Disk::real().remove_folder(&site.replicas[1].store).unwrap();
+    site.restart(1).await;
+    site.mqadmin_on(0, &format!("replaceHost --host {} -w 90", site.net().node(1))).exits(0, "are healthy");
+    assert_eq!(texts(&site.peer(1).queue_as_of(&leader, "T", 0).await), ["kept"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ pub(super) fn zones(group: &BrokerGroup) -> Option<Finding> {
             format!(
                 "zone {largest} has {held} of the {all} voters, so the group loses its quorum with that zone"
             ),
-            "Spread the voters over at least three zones; see \"Add a member\" in docs/operate/maintenance.md.",
+            "Spread the voters over at least three zones; see \"Replace a host\" in docs/operate/maintenance.md.",
         )
     })
 }

@@ -233,7 +233,7 @@ fn remote_copies(leader: &RaftStatus) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn replication(group: &BrokerGroup, leader: &Member, member: &Member) -> Option<Finding> {
+pub(crate) fn replication(group: &BrokerGroup, leader: &Member, member: &Member) -> Option<Finding> {
     if member.address == leader.address {
         return None;
     }
@@ -246,7 +246,10 @@ pub(super) fn replication(group: &BrokerGroup, leader: &Member, member: &Member)
 
 fn of_replica(own: &RaftStatus, leader: &RaftStatus, lag: u64) -> Option<(String, &'static str)> {
     let Some(member) = leader.members.iter().find(|member| member.id == own.id) else {
-        return Some(("the replica is not a member".into(), "Stop it, or add it with mqadmin addPeer."));
+        return Some((
+            "the replica is not a member".into(),
+            "A removed replica stops by itself. Otherwise stop it, or add it with mqadmin addPeer.",
+        ));
     };
     if member.standby {
         return None;
