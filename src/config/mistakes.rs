@@ -11,6 +11,10 @@ use super::address::{is_host_and_port, split_list};
 use super::broker::{BrokerConfig, BrokerRole};
 use super::listeners::is_invalid;
 
+const COMMENT: &str = "the comment is part of the value; move it to its own line";
+const EMPTY_CLUSTER_NAME: &str =
+    "the cluster name is empty; set a name, or remove the key to use DefaultCluster";
+
 const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 
 /// Keys whose value is a list with `;` between items that contain no other separator.
@@ -103,7 +107,7 @@ pub(super) fn in_rejected_value(value: &str) -> Option<&'static str> {
 
 fn in_any_value(value: &str) -> Option<&'static str> {
     if has_comment(value) {
-        Some("the comment is part of the value; move it to its own line")
+        Some(COMMENT)
     } else if has_variable(value) {
         Some("variables and commands are not expanded; write the value itself")
     } else if value.starts_with(QUOTES) || value.ends_with(QUOTES) {
@@ -130,6 +134,14 @@ fn has_drive_letter(path: &str) -> bool {
     matches!(path.as_bytes(), [letter, b':', ..] if letter.is_ascii_alphabetic())
 }
 
+impl BrokerConfig {
+    /// Returns why `brokerClusterName` is certainly not what its author meant. Only a store that already has this name may use it.
+    pub fn cluster_name_mistake(&self) -> Option<&'static str> {
+        let name = &self.broker_cluster_name;
+        if name.is_empty() { Some(EMPTY_CLUSTER_NAME) } else { has_comment(name).then_some(COMMENT) }
+    }
+}
+
 /// Returns the keys of a broker whose effect probably differs from what their author expects, each with its warning.
 pub(super) fn in_broker(
     config: &BrokerConfig,
@@ -149,11 +161,7 @@ pub(super) fn in_broker(
             "sends return SLAVE_NOT_AVAILABLE until a slave is in sync, because inSyncReplicas defaults to 2; \
              Apache RocketMQ 5 uses 1 and waits for no slave. Set inSyncReplicas to the intended value",
         ),
-        (
-            config.broker_cluster_name.is_empty(),
-            "brokerClusterName",
-            "the cluster name is empty; set a name, or remove the key to use DefaultCluster",
-        ),
+        (config.broker_cluster_name.is_empty(), "brokerClusterName", EMPTY_CLUSTER_NAME),
         (
             is_invalid(&config.broker_ip2),
             "brokerIP2",

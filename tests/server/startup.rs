@@ -93,3 +93,38 @@ fn each_server_warns_of_an_open_file_limit_below_its_connections() {
         }
     }
 }
+
+#[test]
+fn a_mistaken_cluster_name_starts_only_on_a_store_that_has_it() {
+    let (folder, disk) = (tempfile::tempdir().unwrap(), Disk::real());
+    let start_as = |name: &str| {
+        let settings = format!("storePathRootDir=store\nbrokerClusterName={name}\n");
+        disk.replace(&folder.path().join("b.conf"), settings.as_bytes()).unwrap();
+        start(folder.path(), "exec", &broker("-c b.conf"))
+    };
+    let mistakes =
+        [("", "the cluster name is empty"), ("Shop  # checked", "the comment is part of the value")];
+    let assert_rejected = || {
+        for (name, reason) in mistakes {
+            let mut broker = start_as(name);
+            broker.wait_for_line(&format!("brokerClusterName={name:?}: {reason}"), PATIENCE);
+            assert!(!broker.wait().success());
+        }
+    };
+    let assert_starts = |name| {
+        let mut broker = start_as(name);
+        broker.wait_for_line("boot success", PATIENCE);
+        assert!(broker.terminate().success());
+    };
+    assert_rejected();
+    assert!(!folder.path().join("store").exists());
+    assert_starts("Shop");
+    assert_rejected();
+
+    let topics = folder.path().join("store/config/topics.json");
+    let saved = String::from_utf8(disk.read(&topics).unwrap()).unwrap();
+    for (name, _) in mistakes {
+        disk.replace(&topics, saved.replace("Shop", name).as_bytes()).unwrap();
+        assert_starts(name);
+    }
+}

@@ -41,6 +41,7 @@ impl Prepared {
         }
         check_format(&config.store_path_root_dir, disk)?;
         check_source(config, disk)?;
+        check_cluster_name(config, disk)?;
         let access = AccessControl::open(config, disk).map_err(StartError::Unsupported)?;
         AuditLog::check_path(&config.audit_log_path, disk).map_err(StartError::Unsupported)?;
         Ok(Self {
@@ -72,6 +73,22 @@ fn check_source(config: &Loaded<BrokerConfig>, disk: &Disk) -> Result<(), StartE
             source::check_way_back(&config.store_path_commit_log, |key| config.set_value(key), disk)
         })
         .map_err(|obstacles| StartError::Unsupported(format!("{}: {obstacles}", root.display())))
+}
+
+/// Rejects a mistaken `brokerClusterName`, unless the store has already run under it.
+fn check_cluster_name(config: &BrokerConfig, disk: &Disk) -> Result<(), StartError> {
+    let Some(mistake) = config.cluster_name_mistake() else { return Ok(()) };
+    let name = &config.broker_cluster_name;
+    // Every broker creates the reply topic of its cluster. A store that a tool has written may have no list of topics yet.
+    let topics = load_metadata(config, Disk::dry_run())?.topics().all();
+    let earlier = Vec::from_iter(
+        topics.iter().filter_map(|topic| topic.topic_name.as_str().strip_suffix("_REPLY_TOPIC")),
+    );
+    let has_log = !disk.list(&config.store_path_commit_log).is_ok_and(|files| files.is_empty());
+    if earlier.contains(&name.as_str()) || (earlier.is_empty() && has_log) {
+        return Ok(());
+    }
+    Err(StartError::Unsupported(format!("brokerClusterName={name:?}: {mistake}")))
 }
 
 pub(super) fn load_metadata(config: &BrokerConfig, disk: Disk) -> Result<Metadata, StartError> {
