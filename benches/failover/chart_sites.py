@@ -22,7 +22,7 @@ class ChartSite(Cluster[tuple[str, int]]):
     environment, setup, victim = "Kubernetes", "A gateway on each node", "Leader"
     copies = 1
     interval_ms = 100
-    gateway: Object = {"perNode": True}
+    gateway: Object = {}
 
     def __init__(self, programs: Path, directory: Path, cleanup: ExitStack) -> None:
         site = runtimes.Site(directory, cleanup)
@@ -79,7 +79,7 @@ class SharedChartGateways(ChartSite):
     # A trial takes over three minutes.
     copies = 2
     interval_ms = 500
-    gateway = ON_SERVER_NODES
+    gateway = {"perNode": False, **ON_SERVER_NODES}
 
     def fail(self, leader: int, fault: str) -> float:
         def clients(pod: Object) -> int:

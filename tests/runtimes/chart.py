@@ -24,6 +24,7 @@ PASSWORD = secrets.token_hex(8) + "\\\"$'#"
 ONE_GROUP = """--set-json 'groups=[{"name": "broker-a", "gatewayPort": 20000}]'"""
 VALUES = {
     "groups": [{"name": "broker-a", "gatewayPort": 20000}, {"name": "broker-b", "gatewayPort": 20016}],
+    "gateway": {"perNode": False},
     "zones": {"enabled": True},
     "auth": {"secretName": "quorate-auth"},
     "tls": {"secretName": "quorate-tls"},
@@ -156,7 +157,8 @@ def invalid_values(cluster: Setup) -> None:
     # `helm upgrade --reuse-values` omits the values that the installed chart did not have.
     added = "gateway.perNode gateway.priorityClassName broker.envFrom broker.extraVolumes broker.extraVolumeMounts broker.serviceAccount networkPolicy"
     absent = ",".join(f"{value}=null" for value in added.split())
-    assert "kind: Deployment" in cluster.helm(f"template quorate {CHART} --set image.repository=quorate,{absent}")
+    for values, kind in {absent: "DaemonSet", "replicas=3": "DaemonSet", "gateway.perNode=false": "Deployment", "gateway.nodeSelector.a=b": "Deployment"}.items():
+        assert f"kind: {kind}" in cluster.helm(f"template quorate {CHART} --set image.repository=quorate,{values}")
     # The plain defaults, the manual's values for a trial, and a release without a gateway.
     cluster.run("cat > trial.yaml", section("Size the nodes").command("groups"))
     for options in ("", "-f trial.yaml", "--set gateway.enabled=false,antiAffinity=preferred,console.enabled=true"):
@@ -235,6 +237,8 @@ def gateway_on_each_node(cluster: Setup) -> None:
         pods = cluster.pods("quorate")
         return all(map(serves, pods)) and sorted(pod["spec"]["nodeName"] for pod in pods) == sorted(cluster.nodes)
 
+    # Without the value, an upgrade keeps the shared gateways.
+    assert "kind: DaemonSet" not in cluster.helm(f"upgrade quorate {CHART} -f values.yaml --set gateway.perNode=null --dry-run=server")
     cluster.run(f"kubectl taint node {CLIENT_NODE} dedicated=application:NoSchedule")
     with cluster.watch.safely():
         cluster.upgrade("--set gateway.perNode=true")

@@ -82,10 +82,11 @@ class Setup(Kubernetes):
 
 def install(cluster: Setup) -> None:
     cluster.follow("Install", "mkdir auth", "quorate-auth", "createSecrets")
-    cluster.set_values(section("Install").command("perNode"), SMALL_NODES, {"broker": {"config": PATIENT}})
+    cluster.set_values(section("Install").command("zones"), SMALL_NODES, {"broker": {"config": PATIENT}})
     with cluster.watch.safely():
         cluster.follow("Install", "helm install")
         assert cluster.follow("Install", "health").count("healthy") == 3
+    assert cluster.get("service quorate")[0]["spec"]["internalTrafficPolicy"] == "Local"
 
 
 def reinstall(cluster: Setup) -> None:
@@ -116,7 +117,8 @@ def install_previous_release(cluster: Setup) -> None:
                         "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--request", "PUT", f"http://{BRIDGE}:8333/mq-backup"], check=True)
     cluster.follow("Use a bucket", "bucket-keys", ACCESS_KEY="test", SECRET_KEY=f"test-secret --from-literal=AWS_ENDPOINT_URL=http://{BRIDGE}:8333")
     cluster.follow("Install", "mkdir auth", "quorate-auth", "createSecrets")
-    cluster.set_values(section("Use a bucket").command("envFrom"), {"tls": {"mode": "permissive"}, "gateway": {"extraArgs": ["--leader-wait-ms=9000"]}})
+    cluster.set_values(section("Use a bucket").command("envFrom"), {"tls": {"mode": "permissive"}},
+                       {"gateway": {"perNode": True, "extraArgs": ["--leader-wait-ms=9000"]}})
     cluster.follow("Install", "helm install", "health", conf=f"../{PREVIOUS}/conf")
     assert cluster.versions() == {cluster.previous_version}
     cluster.run(section("Connect an application").command("createUser").replace("Group:billing", ",".join(f"Group:{group}" for group in load.CONSUMERS)))

@@ -98,9 +98,10 @@ nameServer:
 
 gateway:
   enabled: true
-  # Recommended. Runs a gateway on each node, and connects each client to the one on its own node.
+  # Runs a gateway on each node, and connects each client to the one on its own node, for a failover in about a second.
   # If tolerations is empty, these gateways tolerate every taint. A client on a node without a gateway cannot connect.
-  perNode: false
+  # Default: on, unless nodeSelector or tolerations is set, or an upgrade finds a release with shared gateways.
+  perNode:
   # The number of shared gateways. Ignored with perNode.
   replicas: 2
   # With perNode, choose a class above the applications', so that a full node also gets its gateway.

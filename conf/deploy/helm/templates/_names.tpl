@@ -24,6 +24,16 @@
 {{- if $isEnabled }}{{ $auth.secretName | default (printf "%s-auth" .Release.Name) }}{{ end }}
 {{- end }}
 
+{{/* Not empty if each node runs a gateway. The default neither interrupts a running release, nor leaves a node without a gateway. */}}
+{{- define "quorate.isPerNode" -}}
+{{- $gateway := .Values.gateway }}
+{{- $isPerNode := $gateway.perNode }}
+{{- if not (kindIs "bool" $isPerNode) }}
+  {{- $isPerNode = not (or $gateway.nodeSelector $gateway.tolerations (lookup "apps/v1" "Deployment" .Release.Namespace .Release.Name)) }}
+{{- end }}
+{{- if $isPerNode }}true{{ end }}
+{{- end }}
+
 {{- define "quorate.gatewayHost" -}}
 {{ .Release.Name }}.{{ .Release.Namespace }}.svc
 {{- end }}

@@ -1,5 +1,6 @@
 {{- if .Values.gateway.enabled }}
 {{- $gateway := .Values.gateway }}
+{{- $isPerNode := include "quorate.isPerNode" . }}
 {{- $server := dict "root" . "name" .Release.Name "component" "gateway" "values" $gateway "secrets" (list "gateway-password") -}}
 apiVersion: v1
 kind: Service
@@ -8,7 +9,7 @@ metadata:
   annotations: {{ toJson $gateway.service.annotations }}
 spec:
   type: {{ $gateway.service.type }}
-  {{- if $gateway.perNode }}
+  {{- if $isPerNode }}
   # A gateway then fails only together with its clients.
   internalTrafficPolicy: Local
   {{- end }}
@@ -25,7 +26,7 @@ spec:
     {{- end }}
     {{- end }}
 ---
-{{- if $gateway.perNode }}
+{{- if $isPerNode }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -54,7 +55,7 @@ spec:
       {{- include "quorate.podMetadata" $server | nindent 6 }}
     spec:
       {{- include "quorate.pod" $server | nindent 6 }}
-      {{- if not $gateway.perNode }}
+      {{- if not $isPerNode }}
       {{- include "quorate.placement" $server | nindent 6 }}
       {{- else if not $gateway.tolerations }}
       tolerations: [{operator: Exists}]
