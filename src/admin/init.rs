@@ -176,17 +176,16 @@ impl Options {
   gateway/  for every application host
   secrets/  for the administrator. Back it up, and keep it off the servers.
 
-Install the package on all hosts. Then start the cluster:
-{enter}  for host in {hosts}; do
-    rsync -a --chown=quorate:quorate hosts/$host/ {target}:/etc/quorate
-    ssh root@$host systemctl enable --now quorate-namesrv quorate-broker
-  done
+Install the package on all hosts. Then copy their bundles, and start the cluster:
+{enter}  for host in {hosts}; do rsync -a --chown=quorate:quorate hosts/$host/ {target}:/etc/quorate; done
+  for host in {hosts}; do ssh root@$host systemctl enable --now quorate-namesrv quorate-broker; done
   . secrets/env
   mqadmin health -g {groups} --wait
 
 Start a gateway on each application host APP:
   rsync -a --chown=quorate:quorate gateway root@APP:/etc/quorate
-  ssh root@APP 'cp /etc/quorate/gateway/quorate-gateway /etc/default && systemctl enable --now quorate-gateway'
+  rsync gateway/quorate-gateway root@APP:/etc/default/
+  ssh root@APP systemctl enable --now quorate-gateway
 
 Applications use 127.0.0.1:{GATEWAY_PORT} as their name server, or 127.0.0.1:{} as their gRPC endpoint.",
             GATEWAY_PORT + 1

@@ -81,7 +81,7 @@ impl Layer {
     }
 }
 
-/// Reads `security.d/NAME` beside the shared or only file, which `mqadmin createSecrets` writes. Its paths are relative to it.
+/// Reads `security.d/NAME` beside the shared or only file, which `quorate init` or `mqadmin createSecrets` writes. Its paths are relative to it.
 ///
 /// If that directory exists, the server must not start without the file.
 pub(super) fn read_security_layer(file: &Path, name: &str, disk: &Disk) -> Result<Option<Layer>, Error> {

@@ -41,7 +41,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["model", "host", "checker", "client", "cluster", "workload", "nemesis", "report", "run", "suite"],
     ),
     ("remote", &["bucket", "mark", "probe", "tier", "archive"]),
-    ("admin", &["client", "ops", "program", "chaos", "console", "up", "demo", "lines", "cli"]),
+    ("admin", &["client", "ops", "program", "chaos", "console", "up", "demo", "init", "lines", "cli"]),
     (
         "broker",
         &[

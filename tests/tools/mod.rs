@@ -8,5 +8,6 @@ mod console;
 mod demo;
 mod groups;
 mod health;
+mod init;
 mod installation;
 mod up;

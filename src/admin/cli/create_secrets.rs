@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
+use clap::builder::PossibleValue;
 use quorate_base::env::Disk;
 use quorate_config::is_host;
 use serde_json::json;
@@ -13,6 +14,36 @@ use crate::client::Session;
 use crate::ops::bundle::security::{Issuer, Mode, ROTATED, Rotation, known_hosts, saved};
 use crate::ops::secrets::{Secrets, between_servers, make_private, read, remove, write};
 use crate::program::Output;
+
+impl ValueEnum for Mode {
+    fn value_variants<'a>() -> &'a [Self] {
+        &[Self::Audit, Self::Permissive, Self::Enforcing]
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        let (name, help) = match self {
+            Self::Audit => ("audit", "Log what would be denied, and serve it"),
+            Self::Permissive => ("permissive", "Require credentials, but accept clients without TLS"),
+            Self::Enforcing => ("enforcing", "Require credentials and TLS"),
+        };
+        Some(PossibleValue::new(name).help(help))
+    }
+}
+
+impl ValueEnum for Rotation {
+    fn value_variants<'a>() -> &'a [Self] {
+        &[Self::Accept, Self::Use, Self::Finish]
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        let (name, help) = match self {
+            Self::Accept => ("accept", "Servers also accept new secrets"),
+            Self::Use => ("use", "They use the new ones, and still accept the old ones"),
+            Self::Finish => ("finish", "They accept only the new ones"),
+        };
+        Some(PossibleValue::new(name).help(help))
+    }
+}
 
 /// Options of `createSecrets`.
 #[derive(Debug, clap::Args)]

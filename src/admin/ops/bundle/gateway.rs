@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::security::Issuer;
-use super::{link_directory, root_of, write_new};
+use super::{lacks, link_directory, root_of, write_new};
 use crate::ops::secrets::credentials;
 
 /// Leaves 9876 for a name server on the same host. The gRPC port is the next one.
@@ -18,7 +18,7 @@ pub(crate) fn write_gateway(secrets: &Path, name_servers: &str) -> Result<()> {
     let (issuer, user) = (Issuer::open(secrets)?, credentials(secrets, "gateway")?);
     let bundle = root_of(secrets)?.join("gateway");
     link_directory(&secrets.join("gateway"), Path::new("../gateway"))?;
-    if !bundle.join("ca.pem").exists() {
+    if lacks(&bundle, &["ca.pem", "server.pem", "server.key"]) {
         issuer.write_gateway(false)?;
     }
     let (name, password) = (&user.access_key, user.secret_key.expose());

@@ -6,7 +6,7 @@ use anyhow::Result;
 use quorate_config::RaftPeer;
 
 use super::security::Issuer;
-use super::{link_directory, root_of, write_new};
+use super::{lacks, link_directory, root_of, write_new};
 use crate::ops::secrets::make_private;
 
 pub(crate) const NAMESRV_PORT: u16 = 9876;
@@ -40,7 +40,10 @@ pub(crate) fn write_host(secrets: &Path, host: &Host) -> Result<PathBuf> {
     let bundle = root_of(secrets)?.join(&relative);
     make_private(&bundle)?;
     link_directory(&secrets.join(&relative), &Path::new("../..").join(&relative).join("security.d"))?;
-    if !bundle.join("security.d/broker.conf").exists() {
+    if lacks(
+        &bundle.join("security.d"),
+        &["ca.pem", "server.pem", "server.key", "namesrv.conf", "broker.conf"],
+    ) {
         issuer.write_host(&host.address, false)?;
     }
     write_new(&bundle.join("namesrv.conf"), name_server_settings(host))?;

@@ -22,7 +22,7 @@ pub(crate) use gateway::{GATEWAY_PORT, write_gateway};
 pub(crate) use host::{Group, Host, NAMESRV_PORT, write_host};
 use quorate_base::env::Disk;
 
-use super::secrets::{make_private, read_or_create, remove};
+use super::secrets::{make_private, read_or_create};
 
 /// Returns the directory that holds `secrets` and the other bundles.
 fn root_of(secrets: &Path) -> Result<PathBuf> {
@@ -36,14 +36,19 @@ fn link_directory(link: &Path, target: &Path) -> Result<()> {
     make_private(parent)?;
     let directory = parent.join(target);
     if link.is_symlink() {
-        remove(link)?;
-    } else if link.is_dir() {
+        return make_private(&directory);
+    }
+    if link.is_dir() {
         let moved = disk.rename(link, &directory);
         moved.with_context(|| format!("move {} to {}", link.display(), directory.display()))?;
     }
     make_private(&directory)?;
     let linked = std::os::unix::fs::symlink(target, link).and_then(|()| disk.sync_folder(parent));
     linked.with_context(|| format!("create {}", link.display()))
+}
+
+fn lacks(directory: &Path, files: &[&str]) -> bool {
+    files.iter().any(|name| !directory.join(name).exists())
 }
 
 /// Keeps an existing file, which its owner may have edited.

@@ -13,14 +13,16 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use clap::ValueEnum;
+use anyhow::{Context as _, Result, ensure};
 use quorate_base::env::Disk;
 use quorate_config::is_host;
 use quorate_protocol::remoting::signature::Credentials;
 use quorate_protocol::tls::Authority;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use super::lacks;
 use crate::ops::secrets::{
     Secrets, authority, between_servers, credentials, make_private, read, remove, write,
 };
@@ -28,30 +30,28 @@ use crate::ops::secrets::{
 const CA_NAME: &str = "Quorate cluster CA";
 pub(crate) const ROTATED: [&str; 2] = ["cluster.secret", "cluster.yml"];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+/// What the servers require of clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Mode {
-    /// Log what would be denied, and serve it
     Audit,
-    /// Require credentials, but accept clients without TLS
     Permissive,
-    /// Require credentials and TLS
     Enforcing,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+/// A step in replacing the cluster secret and the inner credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Rotation {
-    /// Servers also accept new secrets
     Accept,
-    /// They use the new ones, and still accept the old ones
     Use,
-    /// They accept only the new ones
     Finish,
 }
 
-pub(crate) fn saved<T: ValueEnum>(path: &Path) -> Result<Option<T>> {
-    let parse =
-        |text: String| T::from_str(text.trim(), true).map_err(|error| anyhow!("{}: {error}", path.display()));
-    read(path)?.map(parse).transpose()
+/// Reads a file that holds the name of a [`Mode`] or a [`Rotation`].
+pub(crate) fn saved<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    let parse = |text: String| serde_json::from_value(text.trim().to_lowercase().into());
+    read(path)?.map(parse).transpose().with_context(|| path.display().to_string())
 }
 
 /// Returns the hosts for which the directory has issued files. It fails if the directory has lost a secret of theirs.
@@ -128,7 +128,7 @@ impl Issuer {
     /// Writes the certificate of the gateways' bundle, and returns its directory, if there is one.
     pub(crate) fn write_gateway(&self, renews: bool) -> Result<Option<PathBuf>> {
         let directory = self.folder.join("gateway");
-        if self.gateway.is_none() || !directory.is_dir() {
+        if !directory.is_symlink() || !directory.is_dir() {
             return Ok(None);
         }
         // Every application host has this key, so it must not be valid for a server of the cluster.
@@ -137,7 +137,7 @@ impl Issuer {
     }
 
     fn certify(&self, directory: &Path, subject: &str, names: &[String], renews: bool) -> Result<()> {
-        if renews || !directory.join("server.pem").exists() {
+        if renews || lacks(directory, &["server.pem", "server.key"]) {
             let identity = self.authority.issue(subject, names)?;
             remove(&directory.join("server.pem"))?;
             write(&directory.join("server.key"), &identity.key)?;
