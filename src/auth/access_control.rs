@@ -42,6 +42,8 @@ pub struct AccessControl {
     initial: BTreeMap<String, Arc<User>>,
     /// The name in `initAuthenticationUser`.
     administrator: Option<String>,
+    /// The name in `initGatewayUser`.
+    gateway: Option<String>,
     stored: UserTable,
 }
 
@@ -66,7 +68,9 @@ impl AccessControl {
             initial = AclFiles::migrate(config, disk)?;
         }
         let name = administrator.as_ref().map(|administrator| administrator.access_key.clone());
-        if let Some(gateway) = gateway_credentials(&config.init_gateway_user)? {
+        let gateway = gateway_credentials(&config.init_gateway_user)?;
+        let gateway_name = gateway.as_ref().map(|gateway| gateway.access_key.clone());
+        if let Some(gateway) = gateway {
             if is_internal(&gateway.access_key) || name.as_ref() == Some(&gateway.access_key) {
                 return Err(format!(
                     "initGatewayUser: {:?} is also the name of a configured Super user; choose another name",
@@ -96,6 +100,7 @@ impl AccessControl {
             internal: internal.into_iter().map(User::new_super).map(Arc::new).collect(),
             initial: initial.into_iter().map(|user| (user.name.clone(), Arc::new(user))).collect(),
             administrator: name,
+            gateway: gateway_name,
             stored: UserTable::default(),
         })
     }
@@ -144,6 +149,11 @@ impl AccessControl {
     pub fn internal_credentials(&self) -> Option<Credentials> {
         let user = self.internal.first()?;
         Some(Credentials { access_key: user.name.clone(), secret_key: user.password.clone() })
+    }
+
+    /// Returns the names in `initAuthenticationUser` and `initGatewayUser`.
+    pub fn configured_users(&self) -> Vec<String> {
+        self.administrator.iter().chain(&self.gateway).cloned().collect()
     }
 
     /// Returns the accepted passwords of `innerClientAuthenticationCredentials`. The first one signs.

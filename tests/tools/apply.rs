@@ -7,6 +7,7 @@ use super::groups::{await_perm, command, succeeds, two_groups};
 use crate::harness::*;
 use crate::security::access::cluster::{ADMIN, CREDENTIALS, ENFORCING, ok};
 
+const GATEWAY: &str = r#"initGatewayUser={"username":"gateway","password":"hunter2-gateway"}"#;
 const SHOP: &str = "
 topics:
   - name: T
@@ -40,7 +41,7 @@ struct Site {
 
 impl Site {
     async fn start() -> Self {
-        let (a, b) = two_groups(&[CREDENTIALS, ENFORCING].concat()).await;
+        let (a, b) = two_groups(&[CREDENTIALS, ENFORCING, &[GATEWAY]].concat()).await;
         let directory = tempfile::tempdir().unwrap();
         Disk::real().replace(&directory.path().join("report.txt"), b"hunter2-report\r\n").unwrap();
         Self { a, b, directory }
@@ -130,7 +131,7 @@ async fn a_cluster_follows_its_file() {
     let left = command(&site.a, "export").in_json().await.json();
     let names = ["topics", "users", "consumerGroups"]
         .map(|section| json!(Vec::from_iter(left[section].as_array().unwrap().iter().map(|it| &it["name"]))));
-    assert_eq!(json!(names), json!([["Audit"], [ADMIN], ["billing"]]));
+    assert_eq!(json!(names), json!([["Audit"], [ADMIN, "gateway"], ["billing"]]));
     site.stop().await;
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn group_state(context: &Context, sends: &Sends) -> GroupState {
         overloaded: sends.admission.is_overloaded(),
         shared_keys: context.metadata.settings().all().into_keys().collect(),
         inner_user: context.access.internal_credentials().map(|credentials| credentials.access_key),
+        configured_users: context.access.configured_users(),
         consumed_in_order: Vec::new(),
     }
 }

@@ -91,7 +91,7 @@ impl Manifest {
     }
 }
 
-/// Spares the user who runs the command.
+/// Spares the user who runs the command, and those that the servers' files name.
 fn deletions(
     catalogs: &[Catalog],
     named: &BTreeMap<Kind, BTreeSet<String>>,
@@ -108,7 +108,10 @@ fn deletions(
                 Item::ConsumerGroup(config) => {
                     Change::DeleteConsumerGroup { group: config.group_name.clone(), clean_offsets: true }
                 }
-                Item::User(_) if own != Some(name) => {
+                Item::User(_)
+                    if own != Some(name)
+                        && !catalog.state.configured_users.iter().any(|user| user == name) =>
+                {
                     Change::Access(access::Change::DeleteUser(name.to_owned()))
                 }
                 Item::Quota(quota) => Change::Quota(QuotaChange::deleting(quota.kind, quota.name.clone())),

@@ -17,6 +17,8 @@ pub struct GroupState {
     pub shared_keys: Vec<String>,
     /// The user of `innerClientAuthenticationCredentials`.
     pub inner_user: Option<String>,
+    /// The users of `initAuthenticationUser` and `initGatewayUser`.
+    pub configured_users: Vec<String>,
     /// The topics that an orderly consumer group reads.
     pub consumed_in_order: Vec<Topic>,
 }
