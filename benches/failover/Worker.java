@@ -3,11 +3,14 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
+import org.apache.rocketmq.acl.common.AclClientRPCHook;
+import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -16,6 +19,7 @@ import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.remoting.RPCHook;
 
 /** The stock Java client, 5.x or 4.9, on its default settings. clients.py describes the arguments and the output. */
 public final class Worker {
@@ -50,6 +54,11 @@ public final class Worker {
         Runtime.getRuntime().halt(0);
     }
 
+    private static RPCHook signer() {
+        String user = System.getenv("ROCKETMQ_ACCESS_KEY");
+        return user == null ? null : new AclClientRPCHook(new SessionCredentials(user, System.getenv("ROCKETMQ_SECRET_KEY")));
+    }
+
     private static void report(String role, String event, long sequence) {
         System.out.println(System.currentTimeMillis() + " " + role + " " + event + " " + sequence);
     }
@@ -80,7 +89,7 @@ public final class Worker {
     }
 
     private static void ordered() throws Exception {
-        DefaultMQProducer producer = new DefaultMQProducer(name + "-ordered");
+        DefaultMQProducer producer = new DefaultMQProducer(name + "-ordered", signer());
         producer.setNamesrvAddr(namesrv);
         producer.start();
         produce("ordered", (message, sequence) -> producer.send(message, (queues, unused, key) -> queues.get(0), sequence));
@@ -89,7 +98,7 @@ public final class Worker {
     private static void transactional() throws Exception {
         Set<Long> committed = ConcurrentHashMap.newKeySet();
         AtomicLong finished = new AtomicLong(-1);
-        TransactionMQProducer producer = new TransactionMQProducer(name + "-transactional");
+        TransactionMQProducer producer = new TransactionMQProducer(name + "-transactional", signer());
         producer.setNamesrvAddr(namesrv);
         producer.setTransactionListener(new TransactionListener() {
             @Override
@@ -122,7 +131,7 @@ public final class Worker {
     }
 
     private static void consume(String role) throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(name + "-" + role);
+        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(name + "-" + role, signer(), new AllocateMessageQueueAveragely());
         consumer.setNamesrvAddr(namesrv);
         consumer.subscribe(role.equals("idle") || role.equals("broadcast") ? "driver-waker" : name + "-ordered", "*");
         if (role.equals("broadcast")) {

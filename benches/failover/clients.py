@@ -3,6 +3,7 @@
 A worker takes NAMESRV NAME INTERVAL_MS ROLE,... and prints `EPOCH_MS ROLE ok|failed|stopped SEQUENCE` for each event. A producer sends
 the numbers from 0 to the topic NAME-ROLE, one at a time, and never repeats a failed send. Consumers read NAME-ordered in the group
 NAME-ROLE, but idle ones read driver-waker. A line on standard input stops the producers, and the end of the input stops the worker.
+The remoting workers sign their requests if ROCKETMQ_ACCESS_KEY and ROCKETMQ_SECRET_KEY are set.
 """
 
 import os

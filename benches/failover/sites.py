@@ -1,5 +1,7 @@
 """The setups whose hosts lose power. Each has three hosts with a replica and a name server, and one host for the clients."""
 
+import re
+import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -38,12 +40,18 @@ class Site(Cluster[tuple[str, int]]):
         self.brokers = [(host.address, BROKER_PORT) for host in self.servers]
         self.namesrv = (self.servers[0].address, NAMESRV_PORT)
         self.name_servers = ";".join(f"{host.address}:{NAMESRV_PORT}" for host in self.servers)
-        for host in self.servers:
-            host.boot("namesrv", programs / "mqnamesrv")
-        for replica in REPLICAS:
-            self.start_broker(replica)
+        self.start_servers()
         self.leader()
         self.endpoint = self.start_endpoint()
+
+    def start_servers(self) -> None:
+        for replica in REPLICAS:
+            self.start_name_server(replica)
+        for replica in REPLICAS:
+            self.start_broker(replica)
+
+    def start_name_server(self, replica: int) -> None:
+        self.servers[replica].boot("namesrv", self.programs / "mqnamesrv")
 
     def start_endpoint(self) -> str:
         """Starts what is between the clients and the brokers. Returns the clients' name server address."""
@@ -78,7 +86,7 @@ class Site(Cluster[tuple[str, int]]):
 
     def restart(self, replica: int) -> None:
         self.servers[replica].power_on()
-        self.servers[replica].boot("namesrv", self.programs / "mqnamesrv")
+        self.start_name_server(replica)
         self.start_broker(replica)
 
 
@@ -111,6 +119,69 @@ class LocalGateway(Site):
     def start_endpoint(self) -> str:
         self.application.boot("gateway", self.programs / "quorate", "gateway", "-n", self.name_servers)
         return f"127.0.0.1:{NAMESRV_PORT}"
+
+
+class Initialized(Site):
+    """The bundles of `quorate init`, with only other paths and smaller segments. The clients use the first of the three groups."""
+
+    environment, setup = "Any host", "`quorate init`"
+    interval_ms = 100
+
+    def start_servers(self) -> None:
+        addresses = ",".join(host.address for host in self.servers)
+        subprocess.run([self.programs / "quorate", "init", "--hosts", addresses, "--to", self.directory], check=True, stdout=subprocess.DEVNULL)
+        for host in self.servers:
+            for file in self.bundle(host).rglob("*.conf"):
+                file.write_text(file.read_text().replace("/var/lib/quorate", str(host.directory)))
+        secrets = self.directory / "secrets"
+        [password] = re.findall(r"secretKey: (\w+)", (secrets / "admin.yml").read_text())
+        access = remoting.Access("admin", password, secrets / "ca.pem")
+        self.brokers = [remoting.Secured(*broker, access) for broker in self.brokers]
+        self.namesrv = remoting.Secured(*self.namesrv, access)
+        self.client_prefix = ["env", "ROCKETMQ_ACCESS_KEY=admin", f"ROCKETMQ_SECRET_KEY={password}"]
+        super().start_servers()
+
+    def bundle(self, host: Host) -> Path:
+        return self.directory / "hosts" / host.address
+
+    def start_name_server(self, replica: int) -> None:
+        host = self.servers[replica]
+        host.boot("namesrv", self.programs / "mqnamesrv", "-c", self.bundle(host) / "namesrv.conf")
+
+    def start_broker(self, replica: int) -> None:
+        host = self.servers[replica]
+        host.boot("broker", self.programs / "mqbroker", "-c", self.bundle(host) / "broker.conf", f"mappedFileSizeCommitLog={32 << 20}", TRANSACTION_CHECKS)
+
+    def leader(self) -> int:
+        """Waits for the preferred leader, so that a trial includes its return."""
+        wait_for("n0 to lead", lambda: raft_leader(self.brokers) == 0, 180)
+        return 0
+
+    def start_endpoint(self) -> str:
+        unit = dict(re.findall(r'^(\w+)="?([^"\n]*)', (self.directory / "gateway/quorate-gateway").read_text(), re.MULTILINE))
+        credentials = unit["QUORATE_CREDENTIALS_FILE"].replace("/etc/quorate", str(self.directory))
+        options = unit["OPTIONS"].split()
+        self.application.boot("gateway", self.programs / "quorate", "gateway", "-n", unit["NAMESRV_ADDR"], "--credentials-file", credentials, *options)
+        return str(options[options.index("--listen") + 1])
+
+
+class InitializedCutOff(Initialized):
+    victim = "Leader, only cut off"
+
+    def reachable(self) -> list[tuple[str, int]]:
+        return self.brokers[1:] if self.is_cut else self.brokers
+
+    def start_servers(self) -> None:
+        self.is_cut = False
+        super().start_servers()
+
+    def fail(self, leader: int, fault: str) -> float:
+        self.is_cut = True
+        return self.servers[leader].cut_off()
+
+    def restart(self, replica: int) -> None:
+        self.servers[replica].reconnect()
+        self.is_cut = False
 
 
 class SharedGateways(Site):
@@ -162,14 +233,14 @@ class BalancerLosingGateway(Balancer):
 
 
 SITES: dict[str, type[Site] | type[ChartSite]] = {
-    "lan": Site, "floating": Floating, "sidecar": LocalGateway, "node": ChartSite, "service": SharedChartGateways, "balancer": Balancer,
-    "balancer-gateway": BalancerLosingGateway}
+    "lan": Site, "floating": Floating, "sidecar": LocalGateway, "init": Initialized, "init-cut": InitializedCutOff, "node": ChartSite,
+    "service": SharedChartGateways, "balancer": Balancer, "balancer-gateway": BalancerLosingGateway}
 # Their gaps are short, and the load of the other sites would distort them.
 QUICK_SITES = ("sidecar", "balancer")
 
 
 def waves(parts: Sequence[str]) -> list[list[str]]:
-    """Groups the parts that can be measured at the same time. Kubernetes has a high CPU weight, and would starve any part beside it."""
-    alone = [part for part in parts if part in SITES and issubclass(SITES[part], ChartSite)]
+    """Groups the parts that can be measured at the same time. Kubernetes or nine replicas would starve any part beside them."""
+    alone = [part for part in parts if part in SITES and issubclass(SITES[part], (ChartSite, Initialized))]
     shared = [[part for part in parts if part not in alone and (part in QUICK_SITES) == is_quick] for is_quick in (True, False)]
     return [wave for wave in shared if wave] + [[part] for part in alone]

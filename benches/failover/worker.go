@@ -25,6 +25,9 @@ var (
 	name     string
 	interval time.Duration
 	stopping atomic.Bool
+
+	// The client signs nothing while these are empty.
+	credentials = primitive.Credentials{AccessKey: os.Getenv("ROCKETMQ_ACCESS_KEY"), SecretKey: os.Getenv("ROCKETMQ_SECRET_KEY")}
 )
 
 func main() {
@@ -81,7 +84,8 @@ func produce(role string, send func(*primitive.Message) (*primitive.SendResult, 
 
 // Each role has its own client instance, as it has by default in Java.
 func producerOptions(role string) []producer.Option {
-	return []producer.Option{producer.WithNameServer(namesrv), producer.WithGroupName(name + "-" + role), producer.WithInstanceName(role)}
+	return []producer.Option{producer.WithNameServer(namesrv), producer.WithGroupName(name + "-" + role), producer.WithInstanceName(role),
+		producer.WithCredentials(credentials)}
 }
 
 func ordered() {
@@ -136,7 +140,8 @@ func consume(role string) {
 		model = consumer.BroadCasting
 	}
 	c := must(rocketmq.NewPushConsumer(consumer.WithNameServer(namesrv), consumer.WithGroupName(name+"-"+role),
-		consumer.WithInstance(role), consumer.WithConsumerOrder(role == "orderly"), consumer.WithConsumerModel(model)))
+		consumer.WithInstance(role), consumer.WithConsumerOrder(role == "orderly"), consumer.WithConsumerModel(model),
+		consumer.WithCredentials(credentials)))
 	check(c.Subscribe(topic, consumer.MessageSelector{},
 		func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
 			for _, message := range messages {

@@ -81,12 +81,19 @@ class Host(Servers):
         with namespace(self.descriptor):
             return subprocess.check_output(command, text=True)
 
-    def power_off(self) -> float:
-        """Cuts the link first, so that no peer sees a connection close. Returns the time of the cut."""
+    def cut_off(self) -> float:
+        """Cuts the link, and returns the time of that. The processes continue."""
         # Starting `ip` would delay the fault on a busy machine.
         with socket.socket() as control:
             fcntl.ioctl(control, SIOCSIFFLAGS, struct.pack("16sH22x", self.name.encode(), 0))
-        cut, self.has_power = time.time(), False
+        return time.time()
+
+    def reconnect(self) -> None:
+        ip(f"link set dev {self.name} up")
+
+    def power_off(self) -> float:
+        """Cuts the link first, so that no peer sees a connection close. Returns the time of the cut."""
+        cut, self.has_power = self.cut_off(), False
         for process in self.processes:
             process.kill()
         return cut

@@ -1,13 +1,17 @@
 """A remoting client with JSON headers, for the benchmarks and for the tests in Python."""
 
+import base64
+import hmac
 import json
 import re
 import socket
+import ssl
 import struct
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from pathlib import Path
+from typing import Any, Self, cast
 
 SEND_MESSAGE = 10
 PULL_MESSAGE = 11
@@ -26,6 +30,35 @@ RESPONSE_FLAG = 1
 
 Address = int | tuple[str, int]
 """A port on the loopback interface, or a host and a port."""
+
+
+@dataclass
+class Access:
+    """A user of a secured cluster, and the cluster's CA."""
+
+    user: str
+    password: str
+    ca: Path
+
+    def sign(self, fields: Mapping[str, object], body: bytes) -> dict[str, object]:
+        signed = {**fields, "AccessKey": self.user}
+        content = "".join(str(signed[key]) for key in sorted(signed)).encode() + body
+        return {**signed, "Signature": base64.b64encode(hmac.digest(self.password.encode(), content, "sha1")).decode()}
+
+
+class Secured(tuple[str, int]):
+    """An address whose connections use TLS, and sign their requests."""
+
+    access: Access
+
+    def __new__(cls, host: str, port: int, access: Access) -> Self:
+        address = super().__new__(cls, (host, port))
+        address.access = access
+        return address
+
+
+class SigningSocket(ssl.SSLSocket):
+    access: Access
 
 
 class Rejected(OSError):
@@ -57,7 +90,14 @@ class Record:
 
 
 def connect(server: Address, source: str = "") -> socket.socket:
-    return socket.create_connection(("127.0.0.1", server) if isinstance(server, int) else server, timeout=5, source_address=(source, 0))
+    connection = socket.create_connection(("127.0.0.1", server) if isinstance(server, int) else server, timeout=5, source_address=(source, 0))
+    if not isinstance(server, Secured):
+        return connection
+    context = ssl.create_default_context(cafile=server.access.ca)
+    context.sslsocket_class = SigningSocket
+    secured = cast(SigningSocket, context.wrap_socket(connection, server_hostname=server[0]))
+    secured.access = server.access
+    return secured
 
 
 def receive(connection: socket.socket, size: int) -> bytes:
@@ -87,6 +127,9 @@ def read_frame(connection: socket.socket) -> Frame:
 
 def request(connection: socket.socket, code: int, fields: Mapping[str, object], body: object = b"") -> Frame:
     """Sends one request and returns its response. Requests from the server are ignored."""
+    if isinstance(connection, SigningSocket):
+        body = body if isinstance(body, bytes) else json.dumps(body).encode()
+        fields = connection.access.sign(fields, body)
     connection.sendall(encode(code, fields, body))
     while True:
         if (frame := read_frame(connection)).flag & RESPONSE_FLAG:
