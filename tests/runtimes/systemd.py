@@ -122,30 +122,32 @@ def reconfigure(hosts, edit):
     await_preferred_leaders(hosts)
 
 
-def configure(hosts: list[Host]) -> None:
-    section = Section("deployment", "Deploy three nodes")
+def printed(word: str) -> list[str]:
+    """Returns the commands with `word` that the manual shows in the output of `quorate init`."""
+    (init,) = transcripts(Section("deployment", "Deploy three nodes").text)
+    return [line for line in init.output.splitlines() if line.startswith("  ") and word in line]
+
+
+def deploy_bundles(hosts: list[Host], rsync: str = "rsync") -> None:
+    first = hosts[0]
+    Section("deployment", "Deploy three nodes").show(first, "init")
+    first.run("tee -a hosts/*/broker.conf", SMALL_MACHINE)
+    copy, start = printed("for host")
+    first.run(copy.replace("rsync", rsync))
     for host in hosts:
-        settings = section.command("brokerIP1").replace("IP1=192.0.2.1", f"IP1={host.ip}").replace("=n0", f"={host.id}")
-        host.run("cat > /etc/quorate/broker.conf", settings + SMALL_MACHINE)
-        for group in GROUPS:
-            text = section.command(f"brokerName={group}")
-            host.run(f"cat > {text.split()[1]}", text)
+        Section("deployment", "The bundles").show(host, "mqbroker")
+    first.run(start)
 
 
 def deploy(hosts: list[Host]) -> None:
-    first, section = hosts[0], Section("deployment", "Deploy three nodes")
+    first = hosts[0]
     for host in hosts:
-        host.run(section.command("apt-get"))
-    configure(hosts)
-    section.show(first, "createSecrets")
-    first.run(section.command("rsync"))
-    for host in hosts:
-        section.show(host, "mqbroker")
-        host.run(section.command("enable --now"))
+        host.run(Section("deployment", "Deploy three nodes").command("apt-get"))
+    deploy_bundles(hosts)
 
     section = Section("deployment", "Check the cluster")
     variables = ("NAMESRV_ADDR", "QUORATE_CREDENTIALS_FILE")
-    hosts[0].site.environment.update(zip(variables, first.run(section.command("export") + f"printenv {' '.join(variables)}").split(), strict=True))
+    hosts[0].site.environment.update(zip(variables, first.run(section.command("env") + f"printenv {' '.join(variables)}").split(), strict=True))
     await_preferred_leaders(hosts)
     for word in ("health", "doctor", "updateTopic"):
         section.show(first, word)
@@ -349,24 +351,20 @@ def serve_applications(hosts: list[Host]) -> None:
     """Stock clients use the gateway's unit on their host, while systemd reloads and restarts the servers."""
     first, application = hosts[0], Host(hosts[0].site, 7)
     application.run(Section("deployment", "Deploy three nodes").command("apt-get"))
-    first.run(f"""openssl rand -hex 16 > gateway.secret; mqadmin createUser -c DefaultCluster -u gateway --passwordFile gateway.secret
-        mqadmin createAcl -c DefaultCluster -s User:gateway -r Cluster:DefaultCluster -a Get -d Allow
-        mqadmin createAcl -c DefaultCluster -s User:orders -r 'Topic:Orders,Group:*' -a Pub,Sub -d Allow
-        {load.setup()}""")
-    application.run("""cp ../n0/secrets/ca.pem /etc/quorate; chmod 644 /etc/quorate/ca.pem
-        sed -e 's/^accessKey.*/accessKey: gateway/' -e "s/^secretKey.*/secretKey: $(cat ../n0/gateway.secret)/" ../n0/secrets/admin.yml > /etc/quorate/gateway.yml
-        sed -i -e "s/^NAMESRV_ADDR=.*/NAMESRV_ADDR='$NAMESRV_ADDR'/" -e 's/^#QUORATE/QUORATE/' /etc/default/quorate-{gateway,console}
-        sed -i 's|^OPTIONS="|&--leader-wait-ms 9000 |' /etc/default/quorate-gateway
-        sed -i 's|^OPTIONS="|&--tlsCaFile /etc/quorate/ca.pem |' /etc/default/quorate-console""")
-    start = Section("installation", "Run a gateway or the console").command("enable")
-    application.run(f"{start}; {start.replace('gateway', 'console')}")
+    first.run(f"mqadmin createAcl -c DefaultCluster -s User:orders -r 'Topic:Orders,Group:*' -a Pub,Sub -d Allow\n{load.setup()}")
+    # One name server has a host of its own by now.
+    first.run("""sed -i -e "s/^NAMESRV_ADDR=.*/NAMESRV_ADDR='$NAMESRV_ADDR'/" -e 's|^OPTIONS="|&--leader-wait-ms 9000 |' gateway/quorate-gateway""")
+    first.run("\n".join(printed("root@APP")).replace("root@APP", f"root@{application.ip}"))
+    application.run(Section("deployment", "Connect an application").command("clusterList"))
+    application.run("""sed -i -e "s/^NAMESRV_ADDR=.*/NAMESRV_ADDR='$NAMESRV_ADDR'/" /etc/default/quorate-console
+        sed -i 's|^OPTIONS="|&--tlsCaFile /etc/quorate/gateway/ca.pem |' /etc/default/quorate-console""")
+    application.run(Section("installation", "Run a gateway or the console").command("enable").replace("gateway", "console"))
     assert application.run("curl --silent --output /dev/null --write-out %{http_code} http://127.0.0.1:6875/api/topics") == "401"
 
-    enter = first.site.enter(first.site.find("/usr/bin/quorate console --tlsCaFile /etc/quorate/ca.pem --listen 127.0.0.1:6875"))
+    enter = first.site.enter(first.site.find("/usr/bin/quorate console --tlsCaFile /etc/quorate/gateway/ca.pem --listen 127.0.0.1:6875"))
     clients = load.Load(first.site, enter, "127.0.0.1:6876", "127.0.0.1:6877", first.run("cat orders.secret").strip())
     with clients.undisturbed():
         hosts[1].run("systemctl reload quorate-broker")
-        # One name server has a host of its own by now.
         first.run(transcripts(Section("maintenance", "Rolling restart").text)[0].command.replace("systemctl restart", "systemctl try-restart"))
     for host, unit in [(hosts[1], "quorate-broker"), (application, "quorate-gateway")]:
         host.run(f"systemctl kill --signal=KILL {unit}")
@@ -405,12 +403,13 @@ def start_again_without_security(hosts: list[Host]) -> None:
     first = hosts[0]
     first.run("systemctl start quorate-namesrv")
     erase(hosts)
-    first.run("rm -r secrets /mnt/backup/*")
+    first.run("rm -r secrets hosts gateway /mnt/backup/*")
     del hosts[0].site.environment["QUORATE_CREDENTIALS_FILE"]
     hosts[0].site.environment["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in hosts)
-    configure(hosts)
     for host in hosts:
-        host.run("rm -r /etc/quorate/security.d; systemctl start quorate-namesrv quorate-broker")
+        host.run("rm -r /etc/quorate/security.d")
+    deploy_bundles(hosts, "rsync --exclude security.d")
+    first.run("rm -r secrets hosts gateway")
     await_preferred_leaders(hosts)
     first.create_topic("Open")
     first.send("Open", "open")
