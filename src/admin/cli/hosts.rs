@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::leaders::apply;
 use crate::client::{Problems, Session};
-use crate::ops::leaders::{self, Domain};
+use crate::ops::leaders::{self, Assignment, Domain};
 use crate::ops::raft::peer_id;
 use crate::ops::relocation::{
     Bundles, Cluster, Goal, Move, NewHost, NoLeader, Progress, Relocation, identify,
@@ -164,7 +164,7 @@ impl Run {
             .await
             .context("stopped; repeat the command to continue")?;
         if !is_rejoin {
-            let plan = leaders::plan(session, self.cluster.as_deref(), Domain::Host, out).await?;
+            let plan = self.plan_leaders(session, out).await?;
             apply(session, &plan, Some(self.timeout), out).await?;
         }
         ensure!(
@@ -176,6 +176,20 @@ impl Run {
             Goal::Empty { host, .. } => format!("{host} has no Raft replicas."),
             Goal::Rejoin(host) => format!("The replicas on {host} are healthy."),
         })?)
+    }
+
+    /// Waits for a group that is electing a leader, which the plan would skip.
+    async fn plan_leaders(&self, session: &Session, problems: &mut Problems) -> Result<Vec<Assignment>> {
+        let (cluster, deadline) = (self.cluster.as_deref(), Instant::now() + ERROR_LIMIT);
+        while Instant::now() < deadline {
+            let mut skipped = Problems::default();
+            let plan = leaders::plan(session, cluster, Domain::Host, &mut skipped).await;
+            if plan.is_ok() && skipped.all_well() {
+                return plan;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        leaders::plan(session, cluster, Domain::Host, problems).await
     }
 
     async fn move_replicas(
