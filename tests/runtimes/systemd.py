@@ -47,18 +47,20 @@ class Section(pages.Section):
 
 
 class Host(Machine):
-    def __init__(self, site: Site, number: int) -> None:
+    def __init__(self, site: Site, number: int, in_memory: bool = True) -> None:
+        """A data volume in memory keeps `doctor` from judging this machine's disk, but does not survive a power loss."""
         self.id, self.home = f"n{number}", site.share / f"n{number}"
         super().__init__(site, self.id, number + 1, "systemd", f"/share/{self.id}")
         self.ip = self.address
         self.home.mkdir()
         self.await_boot()
-        # The data volume is in memory, so that `doctor` does not judge this machine's disk.
         self.run("""cp /share/*.deb .
             [ -e ../ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f ../ssh/id_ed25519
             mkdir -p ~/.ssh; cp -p ../ssh/id_ed25519 ~/.ssh; cp ../ssh/id_ed25519.pub ~/.ssh/authorized_keys
             printf '%s\\n' 'StrictHostKeyChecking accept-new' 'LogLevel ERROR' > ~/.ssh/config
-            mkdir /var/lib/quorate /mnt/backup; mount -t tmpfs none /var/lib/quorate; mount --bind /share/backup /mnt/backup""")
+            mkdir /var/lib/quorate /mnt/backup; mount --bind /share/backup /mnt/backup""")
+        if in_memory:
+            self.run("mount -t tmpfs none /var/lib/quorate")
 
     def allow(self, path: str) -> None:
         """Has the effect of `systemctl edit quorate-broker`, which needs a terminal."""
@@ -87,12 +89,15 @@ class Host(Machine):
         wait_until("the route", lambda: all(group in self.attempt(f"mqadmin topicRoute -t {topic}").stdout for group in GROUPS))
 
 
+def prepare(site: Site, executable: Path) -> None:
+    subprocess.run([ROOT / "conf/package/build", "--executable", executable, "--output", site.share, "tar", "deb"], stdout=subprocess.DEVNULL, check=True)
+    for directory in ("backup", "tier", "ssh"):
+        (site.share / directory).mkdir()
+
+
 class Setup(list[Host]):
     def __init__(self, site: Site, executable: Path) -> None:
-        subprocess.run([ROOT / "conf/package/build", "--executable", executable, "--output", site.share, "tar", "deb"],
-                       stdout=subprocess.DEVNULL, check=True)
-        for directory in ("backup", "tier", "ssh"):
-            (site.share / directory).mkdir()
+        prepare(site, executable)
         super().__init__(Host(site, number) for number in range(3))
 
 
@@ -162,6 +167,13 @@ def assert_closed(hosts: list[Host]) -> None:
     for address in (f"{host.ip}:{port}" for host in hosts for port in PORTS):
         hosts[0].run(f"mqadmin brokerStatus -b {address}")
         assert hosts[0].attempt(f"QUORATE_CREDENTIALS_FILE= mqadmin brokerStatus --tls -b {address}").returncode, f"{address} is open"
+
+
+def plan_manifest(hosts: list[Host]) -> None:
+    first, section = hosts[0], Section("manifests", "Apply a manifest")
+    first.run("cat > cluster.yaml", section.command("passwordEnv"))
+    first.site.environment["SHOP_PASSWORD"] = "a-long-secret"
+    section.show(first, "apply", exit_code=3)
 
 
 def create_user(hosts: list[Host]) -> None:
@@ -518,6 +530,7 @@ def compare_output(_hosts: list[Host]) -> None:
 
 PROCEDURES = [
     deploy,
+    plan_manifest,
     create_user,
     back_up_and_restore,
     run_drill,

@@ -41,7 +41,7 @@ struct Site {
 
 impl Site {
     async fn start() -> Self {
-        let (a, b) = two_groups(&[CREDENTIALS, ENFORCING, &[GATEWAY]].concat()).await;
+        let (a, b) = two_groups(&[&CREDENTIALS[..], &ENFORCING, &[GATEWAY]].concat()).await;
         let directory = tempfile::tempdir().unwrap();
         Disk::real().replace(&directory.path().join("report.txt"), b"hunter2-report\r\n").unwrap();
         Self { a, b, directory }

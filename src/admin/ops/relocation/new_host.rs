@@ -40,8 +40,8 @@ impl Bundles {
         let mut ids = BTreeMap::new();
         for host in known {
             let text = read(&hosts.join(&host).join(SHARED_FILE))?.unwrap_or_default();
-            let values = text.lines().filter_map(assignment).filter(|(key, _)| *key == "dLegerSelfId");
-            ids.extend(values.last().and_then(|(_, value)| peer_id(value).ok()).map(|id| (host, id)));
+            let mut values = text.lines().filter_map(assignment).filter(|(key, _)| *key == "dLegerSelfId");
+            ids.extend(values.next_back().and_then(|(_, value)| peer_id(value).ok()).map(|id| (host, id)));
         }
         Ok(Self { secrets: secrets.to_owned(), hosts, ids })
     }
