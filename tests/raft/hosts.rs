@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command as Process;
+use std::process::{Command as Process, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use quorate_base::env::Disk;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::beside_others;
@@ -21,6 +22,9 @@ use crate::harness::{
 };
 
 const GROUPS: [&str; 3] = ["broker-a", "broker-b", "broker-c"];
+
+/// A site has up to 15 replicas, so the tests take turns.
+static TURN: Mutex<()> = Mutex::const_new(());
 
 fn ip(host: u8) -> String {
     format!("127.0.0.{host}")
@@ -89,7 +93,10 @@ impl Site {
             Self { hosts: BTreeMap::new(), _name_server: server, name_server, ports, http_port, folder };
         (2..=4).for_each(|host| site.boot(host));
         site.await_health().await;
-        site.run("updateTopic -c DefaultCluster -t T -r 1 -w 1").await;
+        // The preferred leaders may still be taking over.
+        let create = "updateTopic -c DefaultCluster -t T -r 1 -w 1";
+        let is_created = |out: String| out.matches("success").count() == GROUPS.len();
+        wait("the topic", async || is_created(site.mqadmin(create).await.out).then_some(())).await;
         site
     }
 
@@ -280,31 +287,34 @@ impl Producers {
     }
 }
 
-async fn prints(process: &mut ChildProcess, text: &str) {
-    wait(text, async || {
-        let has_ended = process.ended().is_some();
-        let is_printed = process.output().contains(text);
-        assert!(is_printed || !has_ended, "{}", process.output());
-        is_printed.then_some(())
-    })
-    .await;
+/// Waits until a command prints more than `before`, or exits.
+async fn progress(process: &mut ChildProcess, before: &str) -> Option<ExitStatus> {
+    let step = async || process.ended().map(Some).or_else(|| (process.output() != before).then_some(None));
+    wait(&format!("the step after:\n{before}"), step).await
 }
 
-/// Waits for as long as the command reports progress.
+async fn prints(process: &mut ChildProcess, text: &str) {
+    let mut output = String::new();
+    while !output.contains(text) {
+        let has_exited = progress(process, &output).await.is_some();
+        output = process.output();
+        assert!(!has_exited || output.contains(text), "{text:?} is not in:\n{output}");
+    }
+}
+
 async fn succeeds(mut process: ChildProcess) {
     loop {
         let before = process.output();
-        let step =
-            async || process.ended().map(Some).or_else(|| (process.output() != before).then_some(None));
-        if let Some(status) = wait(&format!("the step after:\n{before}"), step).await {
-            break assert!(status.success(), "{}", process.output());
+        if let Some(status) = progress(&mut process, &before).await {
+            assert!(status.success(), "{}", process.output());
+            break;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_hosts_grow_to_five_and_one_retires_despite_interruptions() {
-    let _others = beside_others().await;
+    let _turns = (TURN.lock().await, beside_others().await);
     let mut site = Site::start().await;
     let (producers, files) = (Producers::start(&site), site.files(3));
     site.mqadmin("retireHost --host 127.0.0.2").exits(1, "every other host already has a replica");
@@ -356,7 +366,7 @@ async fn three_hosts_grow_to_five_and_one_retires_despite_interruptions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_are_replaced_until_the_files_name_no_other_member() {
-    let _others = beside_others().await;
+    let _turns = (TURN.lock().await, beside_others().await);
     let mut site = Site::start().await;
     let producers = Producers::start(&site);
     // A dead host, and then a running one.
@@ -402,7 +412,7 @@ async fn hosts_are_replaced_until_the_files_name_no_other_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_replica_stops_alone_and_stays_stopped_until_it_is_added() {
-    let _others = beside_others().await;
+    let _turns = (TURN.lock().await, beside_others().await);
     let mut site = Site::start().await;
     let (producers, host) = (Producers::start(&site), 4);
     site.run("transferLeader -g broker-a -i n0").await;

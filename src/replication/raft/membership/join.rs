@@ -130,8 +130,11 @@ impl Join {
         let (since, mut logged) = (Instant::now(), None);
         loop {
             let decision = context.until_stopped(self.attempt(start_raft.as_mut())).await;
-            self.is_unassigned
-                .store(matches!(decision, Some(Ok(JoinDecision::Unassigned(_)))), Ordering::Relaxed);
+            // A group that does not respond for a moment has not added this replica.
+            if !matches!(decision, Some(Ok(JoinDecision::Starting(_)))) {
+                let is_unassigned = matches!(decision, Some(Ok(JoinDecision::Unassigned(_))));
+                self.is_unassigned.store(is_unassigned, Ordering::Relaxed);
+            }
             let (is_warning, reason) = match decision {
                 Some(Ok(JoinDecision::Unassigned(reason))) => (false, reason),
                 Some(Ok(JoinDecision::Starting(reason))) => (since.elapsed() >= STARTING, reason),
