@@ -166,6 +166,7 @@ impl Run {
         if !is_rejoin {
             let plan = self.plan_leaders(session, out).await?;
             apply(session, &plan, Some(self.timeout), out).await?;
+            self.await_former_leaders(session, &plan).await;
         }
         ensure!(
             out.all_well(),
@@ -190,6 +191,17 @@ impl Run {
             sleep(POLL_INTERVAL).await;
         }
         leaders::plan(session, cluster, Domain::Host, problems).await
+    }
+
+    /// A former leader is not registered for a moment, which a check right after this command would report.
+    async fn await_former_leaders(&self, session: &Session, plan: &[Assignment]) {
+        let deadline = Instant::now() + ERROR_LIMIT;
+        let follows = |cluster: Cluster| plan.iter().all(|it| cluster.is_healthy(&it.group, it.current_id));
+        while !Cluster::survey(session, self.cluster.as_deref()).await.is_ok_and(follows)
+            && Instant::now() < deadline
+        {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn move_replicas(

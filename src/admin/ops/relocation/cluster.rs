@@ -143,6 +143,12 @@ impl Cluster {
         layout.collect()
     }
 
+    pub(crate) fn is_healthy(&self, group: &str, id: u64) -> bool {
+        self.groups().filter(|led| led.group.name == group).any(|led| {
+            led.status.members.iter().any(|member| member.id == id && led.problem_of(member).is_none())
+        })
+    }
+
     /// Returns the name servers on a host.
     pub(crate) fn name_servers_on(&self, host: &str) -> Vec<&str> {
         let all = self.survey.name_servers.iter().map(|(address, _)| address.as_str());
