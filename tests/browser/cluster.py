@@ -6,17 +6,17 @@ import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from harness import remoting
+from harness.consumer import orderly_consumer
 from harness.servers import Process, free_ports, wait_for, without_replica
 
 QUORATE = os.environ["QUORATE"]
@@ -66,27 +66,8 @@ class Cluster:
     @contextmanager
     def consumer(self, client: str, group: str, topic: str, queues: list[int], **state: object) -> Iterator[socket.socket]:
         """Connects an orderly consumer that reports these queues as its own, each with this state, and reads nothing."""
-        subscriptions = [{"topic": topic, "subString": "*"}]
-        data = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": subscriptions}
-        table = {json.dumps({"topic": topic, "brokerName": "broker-a", "queueId": queue}): state for queue in queues}
-        properties = {"PROP_CONSUME_TYPE": "CONSUME_PASSIVELY", "PROP_CONSUMEORDERLY": "true", "consumeMessageBatchMaxSize": "1"}
-        info = json.dumps({"properties": properties, "mqTable": table, "subscriptionSet": subscriptions}).encode()
-        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection:
-
-            def respond() -> None:
-                with suppress(ConnectionError):
-                    while True:
-                        if (request := remoting.read_frame(connection)).code == 307:
-                            connection.sendall(remoting.encode(0, {}, info, request.opaque, remoting.RESPONSE_FLAG))
-
-            connection.sendall(remoting.encode(34, {}, {"clientID": client, "consumerDataSet": [data]}))
-            responder = threading.Thread(target=respond)
-            responder.start()
-            try:
-                yield connection
-            finally:
-                connection.shutdown(socket.SHUT_RDWR)
-                responder.join()
+        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection, orderly_consumer(connection, client, group, topic, queues, state):
+            yield connection
 
     def send(self, topic: str, body: bytes, queue: int = 0, sys_flag: int = 0, **properties: str) -> str:
         """Sends a message, and returns its offset ID."""

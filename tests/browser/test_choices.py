@@ -1,7 +1,6 @@
 """Submits every choice that the console's forms offer."""
 
 import re
-import re
 from collections.abc import Callable
 
 from playwright.sync_api import expect

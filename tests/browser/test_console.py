@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from cluster import TIMEOUT_S, Cluster, quorate
-from harness.servers import Process, free_ports, wait_for
+from harness.servers import Process, free_ports
 from playwright.sync_api import Browser, Locator, expect, sync_playwright
 
 SCREENSHOTS = Path("target/screenshots")

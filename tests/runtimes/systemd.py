@@ -4,10 +4,8 @@ The commands and files come from the pages, and each `console` block in docs/ope
 Each host runs Debian with systemd and an SSH server. The first one is also the administration machine.
 """
 
-import json
 import re
 import socket
-import struct
 import subprocess
 import time
 from datetime import UTC, datetime
@@ -15,6 +13,7 @@ from pathlib import Path
 
 import load
 import pages
+from harness.consumer import orderly_consumer
 from harness.runtimes import Machine, Site
 from harness.servers import ROOT, wait_for
 from transcripts import Review, transcripts
@@ -427,35 +426,21 @@ def start_again_without_security(hosts: list[Host]) -> None:
     first.send("Open", "open")
 
 
-def hold_message(connection: socket.socket, group: str, topic: str, offset: int) -> None:
-    """Acts as a push consumer whose listener does not return from the message at `offset` of queue 0."""
-    subscription = {"topic": topic, "subString": "*", "subVersion": 1, "expressionType": "TAG"}
-    consumer = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription]}
-    commit = {"consumerGroup": group, "topic": topic, "queueId": 0, "commitOffset": offset}
-    pull = {**commit, "queueOffset": offset, "maxMsgNums": 1, "sysFlag": 0, "suspendTimeoutMillis": 0, "subVersion": 1}
-    frames = connection.makefile("rb")
-    for code, fields, body in [(34, {}, json.dumps({"clientID": "held", "consumerDataSet": [consumer]})), (15, commit, ""), (11, pull, "")]:
-        header = json.dumps({"code": code, "opaque": code, "flag": 0, "extFields": {key: str(value) for key, value in fields.items()}})
-        connection.sendall(struct.pack(">II", 4 + len(header + body), len(header)) + (header + body).encode())
-        response = {"flag": 0}
-        # The broker also sends requests.
-        while not response["flag"] & 1:
-            size, header_size = struct.unpack(">II", frames.read(8))
-            response = json.loads(frames.read(size - 4)[:header_size])
-        assert response["code"] == 0, response
-
-
 def explain_messages(hosts: list[Host]) -> None:
     first, lag = hosts[0], Section("messages", "Why does a group lag?")
     first.run(f"mqadmin updateTopic -b {first.ip}:{PORTS[0]} -t Orders -r 1 -w 1")
     wait_until("the route", lambda: first.attempt("mqadmin topicRoute -t Orders").returncode == 0)
-    for key, groups in [("order-6", ["Audit", "Shipping"]), ("order-7", ["Shipping"])]:
+    for key, groups in [("order-6", ["Audit", "Billing", "Shipping"]), ("order-7", ["Shipping"])]:
         first.run(f"echo {key}:paid | quorate produce Orders --key-separator :")
         for group in groups:
             first.run(f"quorate consume Orders --group {group} --count 1")
     (explain,) = transcripts(lag.text)
-    with first.site.network(), socket.create_connection((first.ip, PORTS[0]), timeout=60) as connection:
-        hold_message(connection, "Billing", "Orders", 1)
+    holding = {"locked": True, "commitOffset": 1, "cachedMsgMinOffset": 1, "cachedMsgMaxOffset": 1, "cachedMsgCount": 1}
+    with (
+        first.site.network(),
+        socket.create_connection((first.ip, PORTS[0]), timeout=180) as connection,
+        orderly_consumer(connection, "192.0.2.7@4711", "Billing", "Orders", [0], holding),
+    ):
         wait_until("the lag", lambda: "BLOCKED" in first.attempt(explain.command).stdout)
         lag.show(first, "explainLag")
         first.run(re.findall("mqadmin skipMessage .*", explain.output)[0])
