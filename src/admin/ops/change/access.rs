@@ -11,8 +11,9 @@ use quorate_base::model::quota::{QuotaChange, Setting};
 use quorate_protocol::remoting::body::{AclInfo, PolicyInfo, UserInfo};
 use serde_json::Value;
 
+use super::part::Part;
 use super::step::{Field, differences};
-use super::{Action, Danger, Invalid, Operation, Part, Risk, Step, Target};
+use super::{Action, Danger, Invalid, Operation, Risk, Step, Target};
 use crate::client::Session;
 use crate::ops::access::{self, Change, Entry, MASK, check_user, stored_policies};
 use crate::ops::catalog::Kind;

@@ -11,8 +11,9 @@ use quorate_protocol::remoting::{ResponseCode, json};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::part::{Part, Put};
 use super::step::{attribute_changes, check_removals, config_differences, patched};
-use super::{Action, Change, Danger, Operation, Part, Presence, Put, Risk, Scope, Step, Target, unread};
+use super::{Action, Danger, Operation, Risk, Scope, Step, Target, unread};
 use crate::client::{Session, is_refused};
 use crate::ops::catalog::Kind;
 
@@ -98,14 +99,6 @@ fn strictly<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> 
             Err(D::Error::custom(format!("unknown field {:?}", place.field.unwrap_or_default())))
         }
         None => Ok(value),
-    }
-}
-
-impl GroupPatch {
-    /// A new group has the brokers' defaults, unless the patch or another broker group says otherwise.
-    pub(crate) fn put(self, presence: Presence) -> Change {
-        let defaults = SubscriptionGroupConfig::new(Group::new(&self.name));
-        Change::ConsumerGroup(Box::new(Put { patch: self, defaults, presence }))
     }
 }
 

@@ -7,6 +7,7 @@ mod access;
 mod execute;
 mod groups;
 mod guard;
+mod part;
 mod scope;
 mod step;
 mod topics;
@@ -15,10 +16,12 @@ mod unread;
 use anyhow::Result;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_base::model::quota::QuotaChange;
-use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_base::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
 
 pub(crate) use self::groups::GroupPatch;
 pub(crate) use self::guard::{Danger, Invalid, Risk};
+use self::part::Part;
+pub(crate) use self::part::{Presence, Put};
 pub(crate) use self::scope::{Scope, Target, identity};
 pub(crate) use self::step::{Action, Operation, Step};
 pub(crate) use self::topics::{DEFAULT_QUEUES, TopicPatch};
@@ -27,29 +30,6 @@ use crate::client::Session;
 
 /// How many changes are planned at a time.
 const CONCURRENCY: usize = 32;
-
-/// The broker groups that a patch applies to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Presence {
-    /// Creates the item where it is absent, and updates it elsewhere.
-    Any,
-    Absent,
-    Present,
-}
-
-impl Presence {
-    fn admits(self, exists: bool) -> bool {
-        self == Self::Any || exists == (self == Self::Present)
-    }
-}
-
-/// A patch, and the values that it starts from if no broker group has the item.
-#[derive(Debug, Clone)]
-pub(crate) struct Put<P, C> {
-    pub(crate) patch: P,
-    pub(crate) defaults: C,
-    pub(crate) presence: Presence,
-}
 
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
@@ -63,6 +43,26 @@ pub(crate) enum Change {
     },
     Access(AccessChange),
     Quota(QuotaChange),
+}
+
+impl TopicPatch {
+    /// A new topic has `queues` queues, unless the patch or another broker group says otherwise.
+    pub(crate) fn put(self, presence: Presence, queues: u32) -> Change {
+        // With one count named, the other is chosen so that every written queue is read.
+        let reads = queues.max(self.write_queue_nums.unwrap_or(0));
+        let writes = queues.min(self.read_queue_nums.unwrap_or(queues));
+        let topic = TopicConfig::new(Topic::new(&self.name), reads, Perm::READ_WRITE);
+        let defaults = TopicConfig { write_queue_nums: writes, ..topic };
+        Change::Topic(Box::new(Put { patch: self, defaults, presence }))
+    }
+}
+
+impl GroupPatch {
+    /// A new group has the brokers' defaults, unless the patch or another broker group says otherwise.
+    pub(crate) fn put(self, presence: Presence) -> Change {
+        let defaults = SubscriptionGroupConfig::new(Group::new(&self.name));
+        Change::ConsumerGroup(Box::new(Put { patch: self, defaults, presence }))
+    }
 }
 
 /// A change, and the names of the broker groups that it is limited to. Without names, it covers the scope.
@@ -85,24 +85,6 @@ pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
     pub(crate) risks: Vec<Risk>,
     notices: Vec<String>,
-}
-
-/// The part of a plan that one change causes.
-#[derive(Debug, Default)]
-struct Part {
-    steps: Vec<Step>,
-    risks: Vec<Risk>,
-    notices: Vec<String>,
-}
-
-impl Part {
-    /// Broker groups with the same difference share a step.
-    fn add(&mut self, mut step: Step) {
-        match self.steps.iter_mut().find(|known| known.is_like(&step)) {
-            Some(known) => known.targets.append(&mut step.targets),
-            None => self.steps.push(step),
-        }
-    }
 }
 
 impl Plan {

@@ -12,11 +12,10 @@ use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::TopicRouteData;
 use serde::{Deserialize, Serialize};
 
+use super::part::{Part, Put};
 use super::scope::Extent;
 use super::step::{Field, attribute_changes, check_removals, config_differences, patched};
-use super::{
-    Action, Change, Danger, Invalid, Operation, Part, Presence, Put, Risk, Scope, Step, Target, unread,
-};
+use super::{Action, Danger, Invalid, Operation, Risk, Scope, Step, Target, unread};
 use crate::client::{Session, is_denied, is_refused};
 use crate::ops::catalog::{Kind, writable_queues};
 use crate::ops::order::{is_ordered, order_conf, with_queues};
@@ -81,16 +80,6 @@ impl TopicPatch {
             kept_attributes: Some(&[]),
             ..Self::default()
         }
-    }
-
-    /// A new topic has `queues` queues, unless the patch or another broker group says otherwise.
-    pub(crate) fn put(self, presence: Presence, queues: u32) -> Change {
-        // With one count named, the other is chosen so that every written queue is read.
-        let reads = queues.max(self.write_queue_nums.unwrap_or(0));
-        let writes = queues.min(self.read_queue_nums.unwrap_or(queues));
-        let topic = TopicConfig::new(Topic::new(&self.name), reads, Perm::READ_WRITE);
-        let defaults = TopicConfig { write_queue_nums: writes, ..topic };
-        Change::Topic(Box::new(Put { patch: self, defaults, presence }))
     }
 
     fn check(&self) -> Result<()> {
