@@ -87,5 +87,5 @@ class Evaluation(unittest.TestCase):
             self.assertNotIn("old election", page.read_text())
 
     def test_no_setup_runs_beside_kubernetes(self) -> None:
-        self.assertEqual(waves(list(SITES)), [["sidecar", "balancer"], ["lan", "floating", "balancer-gateway"], ["node"], ["service"]])
+        self.assertEqual(waves(list(SITES)), [["sidecar", "balancer"], ["lan", "floating", "balancer-gateway"], ["init"], ["init-cut"], ["node"], ["service"]])
         self.assertEqual(waves(["gateway", "direct"]), [["gateway", "direct"]])

@@ -96,7 +96,7 @@ impl Manifest {
 
     fn parse(text: &str) -> Result<Self> {
         // A snippet could show a password that does not belong in the file.
-        let options = serde_saphyr::options! { with_snippet: false, budget: None };
+        let options = serde_saphyr::options! { with_snippet: false };
         let manifest: Option<Self> =
             serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!("{error}"))?;
         let manifest = manifest.unwrap_or_default();
