@@ -99,7 +99,7 @@ public final class AckedLoad {
     }
 
     static String runName() {
-        return Long.toString(System.currentTimeMillis(), 36);
+        return Long.toString(System.currentTimeMillis(), 36) + Long.toString(ProcessHandle.current().pid(), 36);
     }
 
     // ---- bodies --------------------------------------------------------------------------------------------------------
