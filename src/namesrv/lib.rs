@@ -80,7 +80,9 @@ struct Namesrv {
 impl Service for Namesrv {
     async fn call(&self, connection: &Connection, request: Command) -> Answer {
         let timer = self.requests.start(&request, false);
-        if request.request_code() == Some(RequestCode::GetRouteinfoByTopic) {
+        // The wait must not count towards the uptime that a broker demands.
+        if request.request_code() == Some(RequestCode::GetRouteinfoByTopic) && !self.is_too_new_for(&request)
+        {
             self.await_masters().await;
         }
         let _turn = self.turns.acquire().await;

@@ -193,8 +193,13 @@ async fn a_restarted_name_server_moves_no_message_group_before_the_brokers_can_r
         restarted.elapsed()
     };
     let uncached = async {
-        let send = async || code(&try_send(&client, vec![fifo("Uncached", "body", "a")]).await.status);
-        wait("a send", async || (send().await == Code::Ok).then_some(())).await;
+        // The broker may have looked up the complete route by itself. Some message groups then belong to broker-a, and cannot be sent.
+        let send = async |key: usize| {
+            code(&try_send(&client, vec![fifo("Uncached", "body", &key.to_string())]).await.status)
+        };
+        let are_sent =
+            async || join_all((0..MESSAGE_GROUPS).map(send)).await.iter().all(|code| *code == Code::Ok);
+        wait("all sends", async || are_sent().await.then_some(())).await;
         restarted.elapsed()
     };
     let (cached, uncached) = tokio::join!(cached, uncached);
