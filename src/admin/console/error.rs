@@ -69,6 +69,9 @@ impl From<anyhow::Error> for Error {
         match error.downcast_ref() {
             Some(Invalid::Value(_)) => Self::bad_request(message),
             Some(Invalid::Conflict(_)) => Self::conflict(message),
+            Some(Invalid::Risky { is_denied: true, .. }) => {
+                Self::new(StatusCode::FORBIDDEN, message).of_kind("loss")
+            }
             Some(Invalid::Risky { dangers, .. }) => match dangers[0] {
                 Danger::Reorder => Self::conflict(message).of_kind("reorder"),
                 Danger::Loss => Self::conflict(message).of_kind("loss"),

@@ -9,8 +9,8 @@ use On::{AllGroups, AllTopics, Cluster, Group, Record, Topic};
 use Rule::{Grants, Peer, Super};
 
 /// The requests that a name server with authentication rejects unless they are signed.
-pub(crate) const NAMESRV_WRITES: [i32; 14] =
-    [100, 102, 103, 104, 205, 216, 217, 318, 322, 327, 904, 30070, 30073, 30074];
+pub(crate) const NAMESRV_WRITES: [i32; 15] =
+    [100, 102, 103, 104, 205, 216, 217, 318, 322, 327, 904, 30070, 30073, 30074, 30079];
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum On {

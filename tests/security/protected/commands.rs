@@ -26,10 +26,10 @@ async fn a_stranger_can_create_and_use_a_topic_but_not_export_destroy_or_reconfi
             "createUser -c DefaultCluster -u evil -p password-of-evil -t Super",
             "updateBrokerConfig -c DefaultCluster -k fileReservedTime -v 0",
             &format!("removePeer -g {GROUP} -i n2"),
-            "deleteTopic -c DefaultCluster -t T",
+            "deleteTopic -c DefaultCluster -t T --allowLoss",
             "purgeTopic -t T",
             "updateTopic -c DefaultCluster -t T -r 2 -w 2 -p 2",
-            "updateTopic -c DefaultCluster -t T -r 2 -w 2 -a +retention.ms=1000",
+            "updateTopic -c DefaultCluster -t T -r 2 -w 2 -a +retention.ms=1000 --allowLoss",
             "updateSubGroup -c DefaultCluster -g G -s false",
             &format!("wipeWritePerm -b {GROUP}"),
         ] {

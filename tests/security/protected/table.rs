@@ -29,7 +29,7 @@ const FOR_CLIENTS: &str = "\
     UPDATE_AND_CREATE_SUBSCRIPTIONGROUP UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST UPDATE_AND_CREATE_TOPIC UPDATE_AND_CREATE_TOPIC_LIST \
     UPDATE_CONSUMER_OFFSET";
 
-const READS: [&str; 6] = ["GET_", "QUERY_", "VIEW_", "LIST_", "PREVIEW_", "EXPLAIN_"];
+const READS: [&str; 7] = ["GET_", "FIND_", "QUERY_", "VIEW_", "LIST_", "PREVIEW_", "EXPLAIN_"];
 
 /// Returns `None` for a code that nobody has classified.
 fn is_protected(code: RequestCode) -> Option<bool> {

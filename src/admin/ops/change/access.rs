@@ -73,7 +73,7 @@ pub(super) async fn user_or_acl(session: &Session, targets: &[Arc<Target>], chan
         change.demoted().filter(|user| own == Some(user) && part.steps.iter().any(takes_rights))
     {
         let effect = format!("takes the rights of {user}, who makes it");
-        part.risks.push(Risk { danger: Danger::LockOut, effect });
+        part.risks.push(Risk::new(Danger::LockOut, effect));
     }
     Ok(part)
 }

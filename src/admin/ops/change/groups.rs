@@ -123,7 +123,7 @@ pub(super) async fn put(
         let wanted = patch.applied_to(found.or(known.clone().next()).unwrap_or(defaults));
         if found.is_some_and(|found| found.consume_message_orderly) && !wanted.consume_message_orderly {
             let effect = format!("lets consumer group {name} receive the messages of a key in any order");
-            part.risks = vec![Risk { danger: Danger::Reorder, effect }];
+            part.risks = vec![Risk::new(Danger::Reorder, effect)];
         }
         let (fields, stored) =
             (config_differences(found, &wanted, &usual)?, found.map(|found| &found.attributes));

@@ -22,6 +22,15 @@ pub(crate) struct Risk {
     pub(crate) danger: Danger,
     /// Continues "the change", such as "deletes 7 unread messages of topic T".
     pub(crate) effect: String,
+    /// The operator may not read what would show the effect.
+    #[serde(skip)]
+    pub(super) is_denied: bool,
+}
+
+impl Risk {
+    pub(super) fn new(danger: Danger, effect: String) -> Self {
+        Self { danger, effect, is_denied: false }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +42,7 @@ pub(crate) enum Invalid {
     Conflict(String),
     /// The operator has not accepted these dangers.
     #[error("nothing was changed, because the change {effects}")]
-    Risky { dangers: Vec<Danger>, effects: String },
+    Risky { dangers: Vec<Danger>, effects: String, is_denied: bool },
 }
 
 pub(super) fn check(risks: &[Risk], accepted: &[Danger]) -> Result<()> {
@@ -48,5 +57,10 @@ pub(super) fn check(risks: &[Risk], accepted: &[Danger]) -> Result<()> {
     if open.len() > LISTED_MAX {
         effects.push(format!("has {} more such effects", open.len() - LISTED_MAX));
     }
-    Err(Invalid::Risky { dangers, effects: effects.join(", and ") }.into())
+    Err(Invalid::Risky {
+        dangers,
+        effects: effects.join(", and "),
+        is_denied: open.iter().any(|risk| risk.is_denied),
+    }
+    .into())
 }

@@ -327,13 +327,13 @@ fn moved_keys(topic: &Topic) -> Risk {
     let effect = format!(
         "moves the keys of ordered topic {topic} to other queues, where new messages can overtake older ones"
     );
-    Risk { danger: Danger::Reorder, effect }
+    Risk::new(Danger::Reorder, effect)
 }
 
 async fn losses(session: &Session, topic: &Topic, locals: &[Local<'_>]) -> Vec<Risk> {
     let (mut risks, now_ms) = (Vec::new(), Clock::system().now_ms());
     let mut add = |risk: Option<Risk>| risks.extend(risk.filter(|risk| !risks.contains(risk)));
-    let loss = |effect: String| Some(Risk { danger: Danger::Loss, effect });
+    let loss = |effect: String| Some(Risk::new(Danger::Loss, effect));
     let unread_queues = |config: &TopicConfig| config.write_queue_nums.saturating_sub(config.read_queue_nums);
     let age = |config: &TopicConfig| config.attributes.get(RETENTION_MS)?.parse::<i64>().ok();
     for Local { target, found, wanted } in locals {

@@ -29,11 +29,11 @@ pub(super) async fn risk<'a, F: Future<Output = Result<i64>>>(
             Ok(count) => sum += count,
             Err(error) => {
                 let effect = format!("{} (they cannot be counted: {error:#})", effect("any"));
-                return Some(Risk { danger: Danger::Loss, effect });
+                return Some(Risk { is_denied: is_denied(&error), ..Risk::new(Danger::Loss, effect) });
             }
         }
     }
-    (sum > 0).then(|| Risk { danger: Danger::Loss, effect: effect(&sum.to_string()) })
+    (sum > 0).then(|| Risk::new(Danger::Loss, effect(&sum.to_string())))
 }
 
 /// Returns the offsets of each queue that the slowest group has not consumed. Without a group, all messages are unread.
