@@ -195,8 +195,7 @@ impl<'a> Members<'a> {
                 for offset in renewed.offsets.iter().copied().map(unsigned).filter(is_open) {
                     let holding = holdings.entry(who.clone()).or_default().entry(name.clone()).or_default();
                     if holding.first.is_none_or(|first| offset < first) {
-                        (holding.first, holding.queued_ms) =
-                            (Some(offset), (!handle.is_order()).then_some(handle.pop_time));
+                        (holding.first, holding.queued_ms) = (Some(offset), Some(handle.pop_time));
                     }
                     holding.count += 1;
                     (holding.is_one_task, holding.is_started) =
