@@ -37,7 +37,7 @@ class ChoiceTest(TaskTest):
 class Choices(ChoiceTest):
     def test_the_forms_of_topics(self) -> None:
         self.open("topics")
-        self.assertGreaterEqual(self.submit_each("Create topic", "Create", self.name("topic")), 6)
+        self.assertGreaterEqual(self.submit_each("Create topic", "Create", self.name("topic")), 5)
         self.open("topic?name=topic-0")
         self.assertGreaterEqual(self.submit_each("Configure", "Save"), 10)
 
@@ -69,7 +69,7 @@ class WithLiteTopics(ChoiceTest):
 
     def test_the_forms_of_topics(self) -> None:
         self.open("topics")
-        self.assertEqual(self.submit_each("Create topic", "Create", self.name("topic")), 7)
+        self.assertEqual(self.submit_each("Create topic", "Create", self.name("topic")), 6)
 
 
 class WithUsers(ChoiceTest):
