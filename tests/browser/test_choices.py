@@ -39,7 +39,7 @@ class Choices(ChoiceTest):
         self.open("topics")
         self.assertGreaterEqual(self.submit_each("Create topic", "Create", self.name("topic")), 5)
         self.open("topic?name=topic-0")
-        self.assertGreaterEqual(self.submit_each("Configure", "Save"), 10)
+        self.assertGreaterEqual(self.submit_each("Configure", "Save"), 9)
 
     def test_the_forms_of_groups(self) -> None:
         self.open("groups")

@@ -68,13 +68,16 @@ pub(crate) async fn lag(
 /// Withdraws the causes that another broker group contradicts, and sorts by cause. A slow member can spend minutes on the messages
 /// of one broker group, while the others see nothing of it.
 fn reconcile(queues: &mut [QueueLag]) {
+    // A named member shares its threads among all its topics and their retries.
+    let member_of =
+        |queue: &QueueLag| (queue.group.clone(), queue.client_id.clone().ok_or_else(|| queue.topic.clone()));
     let mut progress: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
     for queue in queues.iter().filter(|queue| queue.cause == LagCause::Slow) {
-        let member = (queue.group.clone(), queue.topic.clone(), queue.client_id.clone());
+        let member = member_of(queue);
         progress.entry(member).or_default().insert(queue.broker_name.clone());
     }
     for queue in queues.iter_mut() {
-        let member = (queue.group.clone(), queue.topic.clone(), queue.client_id.clone());
+        let member = member_of(queue);
         if matches!(queue.cause, LagCause::Stalled | LagCause::Unread | LagCause::NoConsumer)
             && let Some(other) =
                 progress.get(&member).into_iter().flatten().find(|name| **name != queue.broker_name)
@@ -202,7 +205,9 @@ mod tests {
             });
             serde_json::from_value(fields).unwrap()
         };
+        let retries = QueueLag { topic: Topic::new("%RETRY%G_T"), ..queue("a", "STALLED", Some("one")) };
         for (first, slow, expected) in [
+            (retries, queue("b", "SLOW", Some("one")), LagCause::Unknown),
             (queue("a", "STALLED", Some("one")), queue("b", "SLOW", Some("one")), LagCause::Unknown),
             (queue("a", "NO_CONSUMER", None), queue("b", "SLOW", None), LagCause::Unknown),
             (queue("a", "STALLED", Some("one")), queue("b", "SLOW", Some("other")), LagCause::Stalled),
