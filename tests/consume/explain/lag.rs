@@ -144,9 +144,7 @@ async fn each_cause_of_a_lag_is_told_apart() {
     site.send_all("a b c d e f").await;
     site.has_cause("Gone", 0, "NO_CONSUMER").await;
     assert_eq!(site.explained("Idle", 0).await["cause"], "UNREAD");
-    assert!(
-        site.has_cause("Locked", 0, "STALE_LOCK").await["reason"].as_str().unwrap().contains("client dead")
-    );
+    assert_eq!(site.explained("Locked", 0).await["cause"], "UNKNOWN", "the lock was renewed just now");
     assert_eq!(site.explained("Mixed", 0).await["cause"], "DIFFERING_SUBSCRIPTIONS");
     let doctor = site.cluster.mqadmin("doctor").await.out;
     assert!(doctor.contains("Mixed"), "{doctor}");
@@ -162,6 +160,9 @@ async fn each_cause_of_a_lag_is_told_apart() {
     site.explained("Slow", 3600).await;
     slow.commit("T", 1).await;
     assert_eq!(site.explained("Slow", 20).await["cause"], "SLOW");
+    assert!(
+        site.has_cause("Locked", 0, "STALE_LOCK").await["reason"].as_str().unwrap().contains("client dead")
+    );
     site.json("updateQuota -c DefaultCluster --consumerGroup Slow --consumeRate 1").await;
     wait("a throttled group", async || {
         slow.pull("T", 0).await;

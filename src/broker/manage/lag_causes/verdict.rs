@@ -20,6 +20,8 @@ use crate::manage::group_totals;
 
 /// A client repeats a rejected request at least with each heartbeat.
 const REFUSAL_LASTS_MS: i64 = 45_000;
+/// A consumer renews its locks every 20 s.
+const RENEWAL_MISSED_MS: i64 = 25_000;
 
 #[derive(Debug)]
 pub(super) struct Verdict {
@@ -243,10 +245,22 @@ impl Judge<'_> {
             return Some(verdict(LagCause::NoConsumer, "no connected consumer subscribes to this topic"));
         }
         let (client_id, left_ms) = admin.locks.holder(context, group, &queue.name)?;
-        members.iter().all(|(member, _)| *member != client_id).then(|| {
-            let reason =
-                format!("client {client_id} is not connected, and its lock expires in {} s", left_ms / 1000);
-            verdict(LagCause::StaleLock, reason)
+        if members.iter().any(|(member, _)| *member == client_id) {
+            return None;
+        }
+        let (age_ms, seconds) = (context.config().lock_max_live_time.cast_signed() - left_ms, left_ms / 1000);
+        // A live client may be registered at another replica only, for example just after a failover.
+        Some(match age_ms >= RENEWAL_MISSED_MS {
+            true => verdict(
+                LagCause::StaleLock,
+                format!("client {client_id} is not connected, and its lock expires in {seconds} s"),
+            ),
+            false => verdict(
+                LagCause::Unknown,
+                format!(
+                    "client {client_id} has the lock, but is not registered at the leader; if it is gone, the lock expires in {seconds} s"
+                ),
+            ),
         })
     }
 
