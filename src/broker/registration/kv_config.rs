@@ -2,37 +2,37 @@
 //!
 //! The queue layouts of ordered topics are there. With the copy, they are part of each backup, and reach a new or replaced name server.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::env::LogOnce;
 use quorate_base::model::FeatureLevel;
 use quorate_base::model::kv::KvItems;
-use quorate_base::model::lineage::Purpose;
 use quorate_client::{Peer, request};
 use quorate_metadata::MetadataCommand;
 use quorate_metadata::group_state::GroupState;
 use quorate_protocol::remoting::Client;
 use quorate_protocol::remoting::header::KV_DIGEST;
+use tokio::sync::watch;
 use tracing::warn;
 
-use crate::cluster::name_servers;
 use crate::context::Context;
 use crate::context::role::changed;
 use crate::error::Error;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
-pub(crate) async fn run(context: Arc<Context>) {
-    let (client, mut role, mut failures) = (context.outgoing.client(), context.role(), LogOnce::default());
+/// `servers` are those at which the broker registers.
+pub(super) async fn run(context: &Context, client: &Client, mut servers: watch::Receiver<BTreeSet<String>>) {
+    let (mut role, mut failures) = (context.role(), LogOnce::default());
     loop {
         role.mark_unchanged();
-        let lineage = context.metadata.settings().lineage();
-        for address in name_servers::addresses(&context.config()) {
+        let addresses = servers.borrow_and_update().clone();
+        for address in addresses {
             let may_write = context.replication.permit().is_ok() && context.may_write(FeatureLevel::V6);
-            let is_own = lineage.purpose != Purpose::Copy || lineage.is_admitted_at(&address);
-            if may_write && is_own && context.unrouted().is_none() && !context.is_migrating() {
-                let result = exchange(&context, &client, &address).await.map_err(|error| error.to_string());
+            if may_write && !context.is_migrating() {
+                let result = exchange(context, client, &address).await.map_err(|error| error.to_string());
                 failures
                     .ok_or_log(result, |reason| warn!(%reason, "cannot store the name servers' KV config"));
             }
@@ -40,6 +40,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = changed(&mut role) => {}
+            Ok(()) = servers.changed() => {}
         }
     }
 }

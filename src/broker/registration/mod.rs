@@ -7,7 +7,7 @@
 mod call;
 mod identity;
 mod increment;
-pub(crate) mod kv_config;
+mod kv_config;
 pub(crate) mod reachability;
 mod request;
 mod schedule;

@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use super::call::{self, Accepted};
 use super::identity::{HANDED_OVER, Identity, Ids, LEADERLESS, identity, leader_of};
 use super::increment::Origin;
+use super::kv_config;
 use super::reachability;
 use super::request;
 use super::schedule::Server;
@@ -63,6 +64,8 @@ pub(crate) async fn run(
     let mut behind_names = BehindNames::new();
     let mut looking = pin!(name_servers::look_up(&context, BehindNames::new()));
     let mut probing = Box::pin(reachability::run(&context));
+    let (in_use, now_in_use) = watch::channel(BTreeSet::new());
+    let mut copying = Box::pin(kv_config::run(&context, &client, now_in_use));
     loop {
         let now = Instant::now();
         let config = context.config();
@@ -154,6 +157,9 @@ pub(crate) async fn run(
             let reached = servers.values().filter(|server| !server.failing);
             rounds.done.send_replace(reached.map(|server| server.told).min().unwrap_or(topics));
         }
+        if !in_use.borrow().iter().eq(servers.keys()) {
+            in_use.send_replace(servers.keys().cloned().collect());
+        }
         let next = servers.values().filter(|server| server.call.is_none()).map(|server| server.due).min();
         let next = match identity {
             _ if is_withheld || !has_verdict => now + POLL_INTERVAL,
@@ -199,11 +205,12 @@ pub(crate) async fn run(
                 looking.set(name_servers::look_up(&context, found.clone()));
                 behind_names = found;
             }
+            () = &mut copying => {}
             () = &mut probing, if context.is_in_group() => {}
             () = tokio::time::sleep_until(next) => {}
         }
     }
-    drop(probing);
+    drop((probing, copying));
     calls.shutdown().await;
     losses.shutdown().await;
     if let Some(Identity { broker_id, .. }) = registered {

@@ -23,7 +23,6 @@ use crate::locations::probes;
 use crate::manage::users::UserAdmin;
 use crate::manage::{settings, system_topics};
 use crate::ownership;
-use crate::registration::kv_config;
 use crate::retention::task::Sources;
 use crate::retention::{self, agreement, readers};
 use crate::state::Broker;
@@ -140,7 +139,6 @@ fn start_raft(tasks: &mut Tasks, broker: &Arc<Broker>) {
     tasks.always("migration_changes", leadership::watch_migration(shared()));
     tasks.always_gracefully("readiness", |shutdown| readiness::run(shared(), shutdown));
     tasks.always("name_ownership", ownership::run(context()));
-    tasks.always("kv_config", kv_config::run(context()));
     tasks.always("migration_guard", migration::guard(context()));
     tasks.always("location_probes", probes::run(context()));
     tasks.always_gracefully("buffered_commits", |shutdown| commits::run(shared(), shutdown));
