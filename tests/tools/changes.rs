@@ -70,6 +70,15 @@ async fn keys_move_only_with_consent() {
     succeeds(&a, "updateTopicPerm -c DefaultCluster -t T -p 6").await;
     assert!(succeeds(&a, "updateOrderConf -m get -t T").await.contains("[broker-a:4;broker-b:4]"));
 
+    a.peer(0).send(&Outgoing { topic: "T", ..Outgoing::default() }).await;
+    let swap = "updateOrderConf -t T -m put -v broker-b:4;broker-a:4";
+    command(&a, swap).await.complained(1, "pass --allowReorder");
+    assert!(succeeds(&a, &format!("{swap} --dry-run")).await.contains("-> broker-b:4;broker-a:4"));
+    // This layout is the one that producers derive from the route.
+    succeeds(&a, "updateOrderConf -t T -m delete").await;
+    succeeds(&a, &format!("{swap} --allowReorder")).await;
+    command(&a, "updateOrderConf -t T -m delete").await.complained(1, "pass --allowReorder");
+
     command(&a, &format!("updateTopic -b {second} -t T -a +message.type=FIFO"))
         .await
         .complained(1, "cannot be FIFO");

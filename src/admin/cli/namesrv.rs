@@ -31,7 +31,9 @@ pub(super) struct UpdateKvConfig {
 
 impl UpdateKvConfig {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let updated = put_kv(session, &self.namespace, &self.key, &self.value, out).await?;
+        let (namespace, key, value) = (self.namespace.clone(), self.key.clone(), self.value.clone());
+        let request = request::put_kv_config(&PutKvConfigRequestHeader { namespace, key, value });
+        let updated = session.ask_all_name_servers(&request, out).await?;
         if out.all_well() {
             out.line("create or update kv config to namespace success.")?;
         }
@@ -39,20 +41,6 @@ impl UpdateKvConfig {
             "namespace": self.namespace, "key": self.key, "value": self.value, "updated": updated
         }))
     }
-}
-
-/// Sets a key at every name server; returns those that took it.
-pub(super) async fn put_kv(
-    session: &Session,
-    namespace: &str,
-    key: &str,
-    value: &str,
-    out: &mut Output<'_>,
-) -> Result<Vec<String>> {
-    let header =
-        PutKvConfigRequestHeader { namespace: namespace.into(), key: key.into(), value: value.into() };
-    let request = request::put_kv_config(&header);
-    session.ask_all_name_servers(&request, out).await
 }
 
 /// Options of `deleteKvConfig`.

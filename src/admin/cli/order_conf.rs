@@ -1,13 +1,15 @@
 //! `updateOrderConf`.
 
 use anyhow::{Result, bail};
-use quorate_client::request;
-use quorate_protocol::remoting::header::KvConfigRequestHeader;
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::ResponseCode;
 use serde_json::json;
 
-use super::namesrv::put_kv;
-use crate::client::Session;
-use crate::ops::order::{ORDER_NAMESPACE, order_conf};
+use super::change::{AllowReorder, no_count};
+use super::effect::DryRun;
+use crate::client::{Session, is_refused};
+use crate::ops::change::{Change, Plan, Scope};
+use crate::ops::order::order_conf;
 use crate::program::Output;
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -29,6 +31,10 @@ pub(super) struct UpdateOrderConf {
     /// Operation
     #[arg(short = 'm', long = "method", ignore_case = true)]
     method: Method,
+    #[command(flatten)]
+    reorder: AllowReorder,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 /// Producers fail on a layout that they cannot parse.
@@ -48,30 +54,34 @@ fn parse_layout(text: &str) -> Result<String, &'static str> {
 impl UpdateOrderConf {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let topic = self.topic.trim();
+        let report = |layout: Option<&str>, line: String, out: &mut Output<'_>| {
+            if out.all_well() {
+                out.line(line)?;
+            }
+            out.json(&json!({ "topic": topic, "orderConf": layout }))
+        };
         let (layout, line) = match (self.method, self.layout) {
             (Method::Get, _) => {
                 let Some(layout) = order_conf(session, topic).await? else {
                     bail!("topic {topic} has no order configuration; set one with -m put");
                 };
                 let line = format!("get orderConf success. topic=[{topic}], orderConf=[{layout}] ");
-                (Some(layout), line)
+                return report(Some(&layout), line, out);
             }
             (Method::Put, None) => bail!("-m put requires -v, for example -v 'broker-a:8;broker-b:8'"),
             (Method::Put, Some(layout)) => {
-                put_kv(session, ORDER_NAMESPACE, topic, &layout, out).await?;
                 let line = format!("update orderConf success. topic=[{topic}], orderConf=[{layout}]");
                 (Some(layout), line)
             }
-            (Method::Delete, _) => {
-                let header = KvConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.into() };
-                let request = request::delete_kv_config(&header);
-                session.ask_all_name_servers(&request, out).await?;
-                (None, format!("delete orderConf success. topic=[{topic}]"))
-            }
+            (Method::Delete, _) => (None, format!("delete orderConf success. topic=[{topic}]")),
         };
-        if out.all_well() {
-            out.line(line)?;
-        }
-        out.json(&json!({ "topic": topic, "orderConf": layout }))
+        let groups = match session.route(&Topic::new(topic)).await {
+            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Vec::new(),
+            route => route?.broker_datas,
+        };
+        let change = Change::Layout(Topic::new(topic), layout.clone());
+        let plan = Plan::of(session, Scope::of_cluster(&groups), change).await?;
+        let report = async |_: &[String], out: &mut Output<'_>| report(layout.as_deref(), line, out);
+        self.dry_run.apply(session, (&plan, &[self.reorder.danger()]), out, no_count(), report).await
     }
 }

@@ -113,7 +113,7 @@ impl UpdateTopic {
         let mut lines =
             Vec::from_iter(updated.iter().map(|address| format!("create topic to {address} success.")));
         for step in plan.steps.iter().filter(|_| self.order == Some(true) && !updated.is_empty()) {
-            if let Operation::PutLayout(_, layout) = &step.operation {
+            if let Operation::PutLayout(_, Some(layout)) = &step.operation {
                 let (at, what) =
                     if self.target.broker.is_some() { (0, "broker") } else { (lines.len(), "cluster") };
                 lines.insert(at, format!("set {what} orderConf. isOrder=true, orderConf=[{layout}]"));

@@ -39,11 +39,14 @@ pub(crate) async fn set_queues(session: &Session, topic: &Topic, group: &str, qu
     if value.is_empty() {
         return Ok(());
     }
-    put_layout(session, topic, value).await
+    put_layout(session, topic, Some(value)).await
 }
 
-pub(super) async fn put_layout(session: &Session, topic: &Topic, layout: String) -> Result<()> {
-    let put = kv::put(session, ORDER_NAMESPACE, topic.as_str(), layout).await;
+pub(super) async fn put_layout(session: &Session, topic: &Topic, layout: Option<String>) -> Result<()> {
+    let put = match layout {
+        Some(layout) => kv::put(session, ORDER_NAMESPACE, topic.as_str(), layout).await,
+        None => kv::delete(session, ORDER_NAMESPACE, topic.as_str()).await,
+    };
     put.with_context(|| format!("cannot update the queue layout of {topic}"))
 }
 

@@ -7,6 +7,8 @@ mod access;
 mod execute;
 mod groups;
 mod guard;
+mod hosts;
+mod layout;
 mod part;
 mod scope;
 mod step;
@@ -35,6 +37,8 @@ const CONCURRENCY: usize = 32;
 pub(crate) enum Change {
     Topic(Box<Put<TopicPatch, TopicConfig>>),
     ConsumerGroup(Box<Put<GroupPatch, SubscriptionGroupConfig>>),
+    /// Sets or deletes the queue layout of an ordered topic.
+    Layout(Topic, Option<String>),
     DeleteTopic(Topic),
     /// In a whole cluster, also deletes the group's retry and dead-letter topics.
     DeleteConsumerGroup {
@@ -134,6 +138,7 @@ async fn plan(session: &Session, scope: &Scope, placed: &Placed) -> Result<Part>
     match &placed.change {
         Change::Topic(put) => topics::put(session, scope, &targets, put).await,
         Change::ConsumerGroup(put) => groups::put(session, &targets, put).await,
+        Change::Layout(topic, wanted) => layout::put(session, scope, topic, wanted.as_deref()).await,
         Change::DeleteTopic(topic) => Ok(topics::delete(session, &targets, topic).await),
         Change::DeleteConsumerGroup { group, clean_offsets } => {
             Ok(groups::delete(session, scope, &targets, group, *clean_offsets).await)

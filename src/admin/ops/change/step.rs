@@ -48,8 +48,8 @@ impl Action {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Operation {
     PutTopic(TopicConfig),
-    /// The queue layout of an ordered topic, on the name servers.
-    PutLayout(Topic, String),
+    /// The queue layout of an ordered topic, on the name servers. `None` deletes it.
+    PutLayout(Topic, Option<String>),
     PutConsumerGroup(Box<SubscriptionGroupConfig>),
     DeleteTopic(Topic),
     DeleteConsumerGroup {

@@ -3,23 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
-use futures_util::future::join_all;
+use anyhow::Result;
 use quorate_base::env::Clock;
 use quorate_base::model::attributes::{Attributes, MESSAGE_TYPE, OF_TOPICS, RETENTION_MS};
 use quorate_base::model::{Perm, TOPIC_QUEUES_MAX, Topic, TopicConfig};
-use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::TopicRouteData;
 use serde::{Deserialize, Serialize};
 
+use super::hosts::{Hosts, Local, has_order, hosts, is_unused, moved_keys};
 use super::part::{Part, Put};
 use super::scope::Extent;
-use super::step::{Field, attribute_changes, check_removals, config_differences, patched};
-use super::{Action, Danger, Invalid, Operation, Risk, Scope, Step, Target, unread};
-use crate::client::{Session, is_denied, is_refused};
+use super::step::{attribute_changes, check_removals, config_differences, patched};
+use super::{Action, Danger, Invalid, Operation, Risk, Scope, Step, Target, layout, unread};
+use crate::client::Session;
 use crate::ops::catalog::{Kind, writable_queues};
-use crate::ops::order::{is_ordered, order_conf, with_queues};
-use crate::ops::topic::{self, message_type};
+use crate::ops::topic::message_type;
 
 /// The queue count of a new topic, as with Apache RocketMQ's `updateTopic`.
 pub(crate) const DEFAULT_QUEUES: u32 = 8;
@@ -130,16 +127,6 @@ impl TopicPatch {
     }
 }
 
-/// A topic in one broker group that the change covers.
-struct Local<'a> {
-    target: &'a Arc<Target>,
-    found: Option<TopicConfig>,
-    wanted: TopicConfig,
-}
-
-/// The configuration of a topic, by broker group.
-type Hosts = BTreeMap<String, TopicConfig>;
-
 pub(super) async fn put(
     session: &Session,
     scope: &Scope,
@@ -194,57 +181,9 @@ pub(super) async fn put(
         });
     }
     if scope.extent != Extent::Copy && session.name_servers().is_ok() {
-        plan_layout(session, patch, &locals, &mut part).await?;
+        layout::follow(session, (patch.order, patch.order_conf.as_deref()), &locals, &mut part).await?;
     }
     Ok(part)
-}
-
-/// Reads a topic from all groups of the scope, and from the other groups of its cluster.
-async fn hosts(session: &Session, scope: &Scope, topic: &Topic) -> Result<Hosts> {
-    let mut hosts = Hosts::new();
-    for target in &scope.targets {
-        hosts.extend(read(session, target, topic).await?.map(|config| (target.name.clone(), config)));
-    }
-    if let (Extent::Part, [own]) = (&scope.extent, &scope.targets[..]) {
-        // A new topic has no route, and -b needs no name server.
-        let mut others = session.route(topic).await.unwrap_or_default().broker_datas;
-        let cluster =
-            others.iter().find(|other| other.broker_name == own.name).map(|own| own.cluster.clone());
-        others.retain(|other| {
-            other.broker_name != own.name && cluster.as_ref().is_none_or(|own| *own == other.cluster)
-        });
-        for other in others {
-            hosts.extend(
-                topic::config(session, &other, topic).await.ok().map(|config| (other.broker_name, config)),
-            );
-        }
-    }
-    Ok(hosts)
-}
-
-async fn read(session: &Session, target: &Target, topic: &Topic) -> Result<Option<TopicConfig>> {
-    let lacks =
-        |route: TopicRouteData| route.queue_datas.iter().all(|queues| queues.broker_name != target.name);
-    match topic::config(session, &target.brokers(), topic).await {
-        Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Ok(None),
-        // Apache RocketMQ 4.
-        Err(error) if is_refused(&error, ResponseCode::RequestCodeNotSupported) => {
-            Ok(topic::configs(session, &target.brokers()).await?.remove(topic))
-        }
-        // `Create` is enough for a new topic.
-        Err(error) if is_denied(&error) => {
-            let is_new = match session.route(topic).await {
-                Ok(route) => target.name != target.master && lacks(route),
-                Err(error) => is_refused(&error, ResponseCode::TopicNotExist),
-            };
-            if is_new {
-                Ok(None)
-            } else {
-                Err(error).context("a change needs Get on the topic, to keep its other settings")
-            }
-        }
-        config => config.map(Some),
-    }
 }
 
 /// Clients learn the type from any one group, and the others would reject their messages.
@@ -306,28 +245,7 @@ async fn reordering(
     {
         return Ok(None);
     }
-    for target in &scope.targets {
-        let state = target.state(session).await?;
-        if before.values().any(|config| is_ordered(config, state) || message_type(config) == "LITE") {
-            return Ok(Some(moved_keys(topic)));
-        }
-    }
-    Ok(None)
-}
-
-async fn is_unused(session: &Session, topic: &Topic) -> bool {
-    let Ok(route) = session.whole_route(topic).await else { return false };
-    let all = join_all(route.broker_datas.iter().map(|brokers| topic::stats(session, brokers, topic))).await;
-    all.iter().all(|stats| {
-        stats.as_ref().is_ok_and(|stats| stats.offset_table.values().all(|at| at.max_offset == 0))
-    })
-}
-
-fn moved_keys(topic: &Topic) -> Risk {
-    let effect = format!(
-        "moves the keys of ordered topic {topic} to other queues, where new messages can overtake older ones"
-    );
-    Risk::new(Danger::Reorder, effect)
+    Ok(has_order(session, scope, before).await?.then(|| moved_keys(topic)))
 }
 
 async fn losses(session: &Session, topic: &Topic, locals: &[Local<'_>]) -> Vec<Risk> {
@@ -363,49 +281,6 @@ async fn losses(session: &Session, topic: &Topic, locals: &[Local<'_>]) -> Vec<R
         }
     }
     risks
-}
-
-/// Keeps the queue layout on the name servers in line with the write queues.
-async fn plan_layout(
-    session: &Session,
-    patch: &TopicPatch,
-    locals: &[Local<'_>],
-    part: &mut Part,
-) -> Result<()> {
-    let is_named = patch.order == Some(true) || patch.order_conf.is_some();
-    let is_resized = |local: &&Local<'_>| {
-        local.found.as_ref().is_none_or(|found| found.write_queue_nums != local.wanted.write_queue_nums)
-    };
-    let changed =
-        Vec::from_iter(locals.iter().filter(|local| is_named || (local.wanted.order && is_resized(local))));
-    let Some(topic) = changed.first().map(|local| &local.wanted.topic_name) else { return Ok(()) };
-    let found = order_conf(session, topic.as_str()).await?;
-    let mut wanted = found.clone().unwrap_or_default();
-    for Local { target, wanted: config, .. } in changed {
-        let queues = if target.state(session).await?.drain.is_some() { 0 } else { config.write_queue_nums };
-        wanted = with_queues(&wanted, &target.name, queues);
-    }
-    let wanted = patch.order_conf.clone().unwrap_or(wanted);
-    if wanted.is_empty() || (found.is_none() && !is_named) {
-        return Ok(());
-    }
-    let mut fields =
-        vec![Field { name: "orderConf".into(), from: found.clone().into(), to: wanted.clone().into() }];
-    fields.retain(|field| field.from != field.to);
-    // A layout can outlast its topic.
-    let is_in_use = found.is_some() && locals.iter().all(|local| local.found.is_some());
-    if is_in_use && !fields.is_empty() && !part.risks.contains(&moved_keys(topic)) {
-        part.risks.push(moved_keys(topic));
-    }
-    part.add(Step {
-        action: Action::of_put(true, &fields),
-        kind: Kind::Topic,
-        name: topic.to_string(),
-        targets: Vec::new(),
-        fields,
-        operation: Operation::PutLayout(topic.clone(), wanted),
-    });
-    Ok(())
 }
 
 /// Also plans the deletion of an absent topic, so that one that failed in part can be repeated.
