@@ -303,8 +303,10 @@ class Secured(ConsoleTest):
 
         self.page.get_by_role("button", name="Sign out").click()
         self.sign_in("alice", "alice-secret")
-        self.sees("Your account cannot see the cluster")
+        self.sees("Permission denied")
         expect(self.rows()).to_have_count(0)
+        self.click("Cluster", "link")
+        self.sees("Your account cannot see the cluster")
         self.click("Topics", "link")
         self.page.get_by_label("Open a topic by name").fill("mine")
         self.screenshot("denied")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import ssl
 import subprocess
 import time
@@ -122,6 +123,7 @@ class Site(Servers):
     def replace_name_server(self) -> None:
         if self.kit:
             self.kit.peer("kill-one", "namesrv")
+            wait_for("the old name server to free its port", lambda: socket.create_server(("127.0.0.1", self.port)).close() is None)
             self.boot("namesrv", self.programs / "mqnamesrv", "bindAddress=127.0.0.1", f"listenPort={self.port}", *self.tls_server)
             self.admin("health", "-g", "broker-a", "--wait", "60")
 
