@@ -3,6 +3,7 @@
 import ctypes
 import json
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -119,6 +120,8 @@ class Target:
     def __init__(self, options: Options, namesrv: int, pids: list[int]) -> None:
         self.options, self.namesrv, self.pids = options, namesrv, pids
         self.address = f"127.0.0.1:{namesrv}"
+        # The address and the process of the gateway of `quorate up`.
+        self.gateway: tuple[str, list[int]] | None = None
 
     def masters(self) -> list[int]:
         groups = remoting.call(self.namesrv, remoting.GET_BROKER_CLUSTER_INFO).json()["brokerAddrTable"].values()
@@ -233,12 +236,14 @@ def up(options: Options, flush: str, replicas: int = 3, groups: int = 1, queues:
     program, namesrv = (options.baseline, options.base_port + PEER_PORT_OFFSET) if baseline else (options.quorate, options.base_port)
     with new_servers(options) as servers:
         parent = servers.boot("up", program, "up", "--data", servers.directory / "data", "--replicas", replicas, "--groups", groups,
-                              "--namesrv-port", namesrv, "--broker-port", namesrv + 11, f"flushDiskType={flush}", ready=b"is up")
+                              "--namesrv-port", namesrv, "--broker-port", namesrv + 11, f"flushDiskType={flush}", ready=b"Ctrl-C")
         children = [int(pid) for file in Path(f"/proc/{parent.pid}/task").glob("*/children") for pid in file.read_text().split()]
-        pids = [pid for pid in children if Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1] == b"broker"]
+        pids, gateways = ([pid for pid in children if Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1] == name]
+                          for name in (b"broker", b"gateway"))
         if len(pids) != replicas:
             raise RuntimeError(f"expected {replicas} broker processes, found {len(pids)}")
         cluster = Target(options, namesrv, pids)
+        cluster.gateway = re.findall(r"(?m)^  gateway +([\d.:]+) ", (servers.directory / "up.log").read_text())[0], gateways
 
         def leaders_are_spread() -> bool:
             # The ports of one process differ by multiples of 100.

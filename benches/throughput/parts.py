@@ -10,20 +10,26 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from harness import remoting
-from harness.servers import PEER, ROOT, TIMER_FLUSHES, PeerKit, wait_for
+from harness.servers import PEER, TIMER_FLUSHES, PeerKit, wait_for
 from gaps import Row
 
 from .cluster import BACKLOG, PEER_PORT_OFFSET, Options, Target, apache, master_and_slave, output, up
 from .links import private_network
 from .migration import migrated_group
+from .others import jetstream, kafka, nats_bench
+from .paced import drive, drive_nats, drive_rocketmq, new_topic
 from .peaks import peak
 from .probes import floor_loop, write_loop
 
-OTHERS = ROOT / "benches/peers/others/run"
 FLUSH = {"page cache": "ASYNC_FLUSH", "fsync": "SYNC_FLUSH"}
-# The names are those that benches/peers/others/run prints.
 SENDS = {"sync64": {"senders": 64, "connections": 64}, "window1024": {"senders": 1024, "connections": 4}}
 ONE_SENDER = {"sync1": {"senders": 1, "connections": 1}}
+# The same loads, as arguments of `nats bench js pub`.
+NATS_SENDS = {"sync1": "sync --clients 1", "sync64": "sync --clients 64", "window1024": "async --clients 4 --batch 256"}
+LONE_RATE = 300
+RATES = (200, 2000, 20_000)
+# The driver's JVM compiles its hot paths in this time.
+DRIVER_WARMUP_S = 15
 # The operation, the warm-up in seconds and the keys of the Java driver. Each load starts a JVM, which needs its own warm-up.
 JAVA_SENDS = {"64 threads": ("sync", 15, {"threads": 64}), "512 in flight": ("async", 10, {"threads": 2, "window": 512})}
 # The default of `mqadmin updateTopic`.
@@ -93,18 +99,85 @@ def single(options: Options) -> Runs:
 
 
 def nats(options: Options) -> Runs:
-    def jetstream(system: str, durability: str) -> list[Row]:
-        text = output(OTHERS, system, options.seconds, options.warmup, PEER_BASE_PORT=str(options.base_port + PEER_PORT_OFFSET),
-                      TMPDIR=str(options.scratch))
-        return [{"load": f"{durability}, {load}", "msgs_per_s": float(rate)} for _, load, rate in map(str.split, text.splitlines())]
+    def peer(durability: str) -> list[Row]:
+        with jetstream(options, durability == "fsync") as servers:
+            return [{"load": f"{durability}, {load}", "msgs_per_s": nats_bench(options, servers, flags)} for load, flags in NATS_SENDS.items()]
 
     def quorate(durability: str) -> list[Row]:
         with up(options, FLUSH[durability]) as cluster:
             return [{"load": f"{durability}, {load}", **cluster.send(**flags)} for load, flags in (ONE_SENDER | SENDS).items()]
 
     for run in count():
-        yield [row for durability, system in [("page cache", "nats"), ("fsync", "nats-sync")]
-               for row in alternate(run, partial(jetstream, system, durability), partial(quorate, durability))]
+        yield [row for durability in FLUSH for row in alternate(run, partial(peer, durability), partial(quorate, durability))]
+
+
+def driver_warmup(options: Options) -> int:
+    return min(DRIVER_WARMUP_S, options.jvm_warmup)
+
+
+def paced(options: Options, flush: str, client: str, rates: Sequence[int | str], through_gateway: bool = False) -> list[Row]:
+    with up(options, flush) as cluster:
+        return drive_rocketmq(cluster, client, rates, driver_warmup(options), through_gateway)
+
+
+def prefixed(prefix: str, rows: Sequence[Row]) -> list[Row]:
+    return [{**row, "load": f"{prefix}, {row['load']}"} for row in rows]
+
+
+def against_nats(options: Options, clients: tuple[str, str], rates: Sequence[int]) -> Runs:
+    def peer(durability: str) -> list[Row]:
+        with jetstream(options, durability == "fsync") as servers:
+            return drive_nats(options, servers, clients[0], rates, driver_warmup(options))
+
+    for run in count():
+        yield [row for durability, flush in FLUSH.items()
+               for row in prefixed(durability, alternate(run, partial(peer, durability), partial(paced, options, flush, clients[1], rates)))]
+
+
+def lone(options: Options) -> Runs:
+    return against_nats(options, ("nats-wire", "remoting-wire"), [LONE_RATE])
+
+
+def paced_nats(options: Options) -> Runs:
+    return against_nats(options, ("nats", "push"), RATES)
+
+
+def paced_controller(options: Options) -> Runs:
+    def quorate() -> list[Row]:
+        return [row for durability, flush in FLUSH.items() for row in prefixed(durability, paced(options, flush, "push", RATES))]
+
+    def rocketmq() -> list[Row]:
+        # One measurement, without fsync, is the baseline of both flush modes.
+        rows = drive_rocketmq(peer, "push", RATES, driver_warmup(options))
+        return prefixed("page cache", rows) + prefixed("fsync", [{**row, "failed": 0} for row in rows])
+
+    with apache(options, "controller3", JAVA_QUEUES) as peer:
+        drive_rocketmq(peer, "push", [], options.jvm_warmup)
+        for run in count():
+            yield alternate(run, rocketmq, quorate)
+
+
+def against_kafka(options: Options, rates: Sequence[int | str]) -> Runs:
+    with kafka(options) as peer:
+        drive(options, peer, "kafka", new_topic(), rates[:1], 3 * options.jvm_warmup)
+        for run in count():
+            yield alternate(run, lambda: drive(options, peer, "kafka", new_topic(), rates, driver_warmup(options)),
+                            partial(paced, options, "ASYNC_FLUSH", "push", rates))
+
+
+def paced_kafka(options: Options) -> Runs:
+    return against_kafka(options, RATES)
+
+
+def batches(options: Options) -> Runs:
+    return against_kafka(options, ["batches"])
+
+
+def consumers(options: Options) -> Runs:
+    setups = {"Push": ("push", False), "Push, gateway": ("push", True), "POP": ("pop", False), "gRPC": ("grpc", False), "gRPC, FIFO": ("fifo", False)}
+    while True:
+        yield [{"side": "subject", **row} for name, (client, through_gateway) in setups.items()
+               for row in prefixed(name, paced(options, "SYNC_FLUSH", client, RATES, through_gateway))]
 
 
 def groups(options: Options) -> Runs:
@@ -226,4 +299,5 @@ def delivery(options: Options) -> Runs:
 
 
 PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, overload)}
-PARTS = PUBLISHED | {part.__name__: part for part in (slave, steady, migration, builds, floor, pages, delivery)}
+PARTS = PUBLISHED | {part.__name__.replace("_", "-"): part for part in (
+    lone, paced_nats, paced_controller, paced_kafka, batches, consumers, slave, steady, migration, builds, floor, pages, delivery)}

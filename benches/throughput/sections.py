@@ -3,6 +3,7 @@
 import re
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from math import comb, inf
 from pathlib import Path
 from statistics import median
@@ -17,6 +18,7 @@ SIDES = ("baseline", "subject")
 LOADS = {"window1024": "1,024 in flight", "sync64": "64 connections"}
 MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p99_ms": "p99 latency, ms",
             "p50_ms": "p50 latency, ms", "p999_ms": "p99.9 latency, ms", "switches": "Context switches per message",
+            "send_p50_ms": "p50 latency of a send, ms", "send_p99_ms": "p99 latency of a send, ms",
             "cpu_us": "Broker CPU per message, µs", "rss_mib": "Memory, MiB", "idle_cpu_percent": "Idle CPU, % of a core"}
 
 Rows = Sequence[Row]
@@ -183,10 +185,30 @@ def delivery(rows: Rows) -> list[str]:
             comparison(rows, "One group", "Three groups", "msgs_per_s", "p50_ms", "p99_ms", "p999_ms", "cpu_us"), origin(rows, "jvm_warmup")]
 
 
+def lone(rows: Rows) -> list[str]:
+    return [per_load(rows, "NATS JetStream", "Quorate", "send_p50_ms", "send_p99_ms", "cpu_us", "switches"), origin(rows, "jvm_warmup")]
+
+
+def paced(peer: str, rows: Rows) -> list[str]:
+    return [paragraph("Latency counts from a send to its delivery."),
+            per_load(rows, peer, "Quorate", "msgs_per_s", "p50_ms", "p99_ms", "cpu_us"), origin(rows, "jvm_warmup")]
+
+
+def batches(rows: Rows) -> list[str]:
+    return [comparison(rows, "Kafka", "Quorate", "msgs_per_s", "cpu_us"), origin(rows, "jvm_warmup")]
+
+
+def consumers(rows: Rows) -> list[str]:
+    keys = ("msgs_per_s", "p50_ms", "p99_ms", "cpu_us", "switches", "entries")
+    lines = [[load, *(spread([row[key] for row in own if key in row]) for key in keys)] for load, own in by_load(rows).items()]
+    return [table(["Load", *(MEASURES.get(key, "Raft entries per message") for key in keys)], lines), origin(rows, "jvm_warmup")]
+
+
 SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
-    "controller": rocketmq, "single": rocketmq,
+    "controller": rocketmq, "single": rocketmq, "paced-nats": partial(paced, "NATS JetStream"), "paced-kafka": partial(paced, "Kafka"),
+    "paced-controller": partial(paced, "Apache RocketMQ"),
     **{section.__name__: section for section in (nats, groups, backlog, slave, steady, overload, sizing, migration, builds, floor, pages,
-                                                 delivery)}}
+                                                 delivery, lone, batches, consumers)}}
 
 
 def sections(rows: Rows) -> dict[str, str]:

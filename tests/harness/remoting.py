@@ -149,9 +149,9 @@ def call(server: Address, code: int, body: object = b"", **fields: object) -> Fr
         return exchange(connection, code, body, **fields)
 
 
-def create_topic(server: Address, topic: str, queues: int) -> None:
+def create_topic(server: Address, topic: str, queues: int, **fields: str) -> None:
     call(server, UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=queues, writeQueueNums=queues, perm=6,
-         topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
+         topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false", **fields)
 
 
 def members(namesrv: int) -> dict[int, int]:
