@@ -31,7 +31,7 @@ pub(crate) async fn pull(peer: &Peer, sub_version: i64) -> Result<String, i32> {
     if response.code == 0 { Ok(texts(&records(&response)).concat()) } else { Err(response.code) }
 }
 
-fn lock_request(code: RequestCode, client_id: &str, queue_id: i32) -> Command {
+pub(crate) fn lock_request(code: RequestCode, client_id: &str, queue_id: i32) -> Command {
     Command::request(code).with_json(&LockBatchRequestBody {
         client_id: client_id.into(),
         consumer_group: Group::new("G"),

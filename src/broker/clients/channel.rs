@@ -2,7 +2,7 @@
 //!
 //! Source: RocketMQ `Broker2Client`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -77,6 +77,16 @@ impl Channel {
         self.0.peer()
     }
 
+    /// Returns the address that identifies the client's own connection. A gateway announces it on each connection to a replica.
+    pub(super) fn announced(&self) -> SocketAddr {
+        self.0.announced()
+    }
+
+    /// Returns a key that is equal for a gateway's connections on behalf of one connection of its client.
+    pub(super) fn path(&self) -> (SocketAddr, IpAddr) {
+        (self.announced(), self.0.last_hop().ip())
+    }
+
     /// Returns whether both connections go to the same address of this host. A client has one for each address in its route.
     pub(super) fn shares_address_with(&self, other: &Self) -> bool {
         self.0.local().ip() == other.0.local().ip()
@@ -84,7 +94,7 @@ impl Channel {
 
     /// Returns whether both connections come from one client host, but through different gateways or proxies.
     pub(super) fn is_other_path_of(&self, other: &Self) -> bool {
-        self.peer().ip() == other.peer().ip() && self.0.last_hop().ip() != other.0.last_hop().ip()
+        self.announced().ip() == other.announced().ip() && self.0.last_hop().ip() != other.0.last_hop().ip()
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -127,7 +127,7 @@ impl Instances {
 
     /// Records a request to lock or unlock queues.
     pub(crate) fn claim(&self, sender: &Sender<'_>, group: &Group) -> Claimant {
-        let instance = ClientInstance { connection: hash_of(sender.channel.peer()), fingerprint: 0 };
+        let instance = ClientInstance { connection: hash_of(sender.channel.announced()), fingerprint: 0 };
         let (mut claimant, mut table) = (Claimant { instance, ..Claimant::default() }, lock(&self.table));
         let Some(mut own) = self.take(&mut table, sender, group) else { return claimant };
         let others = table.groups.entry(group.clone()).or_default();
@@ -140,7 +140,7 @@ impl Instances {
                 && other.channel.shares_address_with(sender.channel)
                 && !other.channel.is_other_path_of(sender.channel);
             if differs || competes {
-                claimant.rival_connections.push(hash_of(other.channel.peer()));
+                claimant.rival_connections.push(hash_of(other.channel.announced()));
             }
             for fingerprint in other.fingerprints.iter().rev().filter(|_| differs) {
                 remember(&mut own.rival_fingerprints, *fingerprint, RIVALS_MAX);

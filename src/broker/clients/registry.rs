@@ -326,7 +326,7 @@ impl Clients {
     pub(crate) fn producer_moved(&self, client_id: &str, port: u16) {
         let Table { producers_by_id, moved, .. } = &mut *self.lock();
         let channels = producers_by_id.get(client_id).into_iter().flatten().map(|client| &client.channel);
-        moved.extend(channels.filter(|channel| channel.peer().port() == port).map(Channel::id));
+        moved.extend(channels.filter(|channel| channel.announced().port() == port).map(Channel::id));
     }
 
     /// Keeps the consumers of a gateway's connection until they register on another, or until [`Self::end_reconnect`].

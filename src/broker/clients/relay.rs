@@ -91,9 +91,9 @@ impl Relay {
     fn choose_producer(&self, group: &Group, record: &Record<'_>, has_moved: bool) -> Option<Channel> {
         let mut producers = self.clients.producers(group);
         // A gateway replaces a silent connection by one with the same client address.
-        producers.sort_by_key(|client| (client.channel.peer(), Reverse(client.seen)));
+        producers.sort_by_key(|client| (client.channel.path(), Reverse(client.seen)));
         producers.dedup_by(|older, newer| {
-            older.channel.peer() == newer.channel.peer() && older.client_id == newer.client_id
+            older.channel.path() == newer.channel.path() && older.client_id == newer.client_id
         });
         producers.retain(|client| self.clients.has_moved(client) == has_moved);
         producers.retain(|client| {

@@ -38,6 +38,28 @@ async fn proxied_send(address: &str, user: &str) -> Command {
     socket.ask(1, signed(user, send("T"))).await.0
 }
 
+/// A gateway keeps its connection to a former leader, and opens another if that replica leads again.
+#[tokio::test]
+async fn a_holder_keeps_its_lock_on_the_next_connection_of_a_gateway_that_is_no_trusted_proxy() {
+    let cluster = Cluster::secured(1, &[]).await;
+    ok(&cluster.peer(0), ADMIN, update_topic("T", 1, "")).await;
+    let lock =
+        || signed(ADMIN, crate::consume::deployments::lock_request(RequestCode::LockBatchMq, "same", 0));
+    let mut open = Vec::new();
+    for (case, gateway, port, is_granted) in [
+        ("the holder", 2, 4000, true),
+        ("the holder on a new connection of its gateway", 2, 4000, true),
+        ("another process behind that gateway", 2, 4001, false),
+        ("the holder after its gateway has failed", 3, 4002, true),
+    ] {
+        let mut socket = Socket::open_from([127, 0, 0, gateway], &cluster.address(0)).await;
+        socket.write(format!("PROXY TCP4 192.0.2.7 127.0.0.1 {port} 10911\r\n").as_bytes()).await;
+        let granted: serde_json::Value = socket.ask(1, lock()).await.0.json().unwrap();
+        assert_eq!(granted["lockOKMQSet"].as_array().unwrap().len(), usize::from(is_granted), "{case}");
+        open.push(socket);
+    }
+}
+
 #[tokio::test]
 async fn no_detour_reaches_the_messages_of_another_topic_or_group() {
     let cluster = Cluster::secured(1, &["enableLmq=true", "enableMultiDispatch=true"]).await;

@@ -58,7 +58,7 @@ fn report_relayed_producer(Request { broker, connection, .. }: Request<'_>, data
     {
         let notice = Command::request(RequestCode::UnregisterClient)
             .with_field(CLIENT_ID, &data.client_id)
-            .with_field(MOVED_PORT, connection.peer().port().to_string());
+            .with_field(MOVED_PORT, connection.announced().port().to_string());
         let broker = Arc::clone(broker);
         spawn(async move {
             // The next heartbeat repeats it.

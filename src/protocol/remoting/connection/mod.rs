@@ -277,6 +277,11 @@ impl Connection {
         self.0.client.get().filter(|(_, is_believed)| *is_believed).map_or(self.0.peer, |(client, _)| *client)
     }
 
+    /// Like [`Self::peer`], also if the proxy is not trusted. It tells the connections of clients apart, and must grant nothing.
+    pub fn announced(&self) -> SocketAddr {
+        self.0.client.get().map_or(self.0.peer, |(client, _)| *client)
+    }
+
     /// Returns the addresses that a request has passed. Protected mode must trust all of them, so a forged
     /// one gains nothing. One of `proxies` is omitted if it has named its client.
     pub fn path_of(&self, request: &Command, proxies: &Networks) -> Vec<IpAddr> {
