@@ -6,9 +6,9 @@ import subprocess
 from collections.abc import Callable, Sequence
 from itertools import count
 
+from gaps import Row
 from harness import remoting
 from harness.servers import wait_for
-from gaps import Row
 
 from .cluster import TOPIC, Options, Target, context_switches, cpu_seconds, running
 from .others import CLASS_PATH, Peer, build_jars
