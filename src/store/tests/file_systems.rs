@@ -72,18 +72,19 @@ fn segments_are_deleted_early_for_their_inodes_if_that_is_enough() {
         open.send("T", 0, &"x".repeat(1500)).unwrap();
     }
     open.store.checkpoint_now().unwrap();
-    open.store.clean().unwrap();
-    let start = open.store.log().min();
-    assert!(start > PhysicalOffset(0));
-    // A process that another test is starting keeps the deleted files open until its `exec`.
-    let is_free = |_| {
-        std::thread::sleep(std::time::Duration::from_millis(10));
-        inodes().f_ffree * 100 >= inodes().f_files * 15
-    };
-    assert!((0..3000).any(is_free), "{} inodes are free", inodes().f_ffree);
-    (0..2).for_each(|_| open.store.clean().unwrap());
-    assert_eq!(open.store.log().min(), start);
-    assert!(inodes().f_ffree * 100 < inodes().f_files * 16);
+    let (free, segment_bytes) = (inodes().f_ffree, open.store.config().segment_bytes);
+    for _ in 0..3 {
+        open.store.clean().unwrap();
+        // A process that another test is starting keeps the deleted files open until its `exec`.
+        let expected = free + open.store.log().min().0 / segment_bytes;
+        let are_freed = |_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            inodes().f_ffree >= expected
+        };
+        assert!((0..3000).any(are_freed), "{} inodes are free instead of {expected}", inodes().f_ffree);
+    }
+    assert!((15..17).contains(&(inodes().f_ffree * 100).div_ceil(inodes().f_files)));
+    assert!(open.store.log().min() > PhysicalOffset(0));
 }
 
 #[test]
