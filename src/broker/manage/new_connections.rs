@@ -83,12 +83,10 @@ async fn to_brokers(context: &Context, client: &Client, addresses: Vec<String>) 
 /// Only gRPC calls are forwarded to other groups. A firewall between groups can be deliberate.
 async fn to_other_groups(context: &Context, client: &Client) -> Vec<Failure> {
     let config = context.config();
-    // Two concurrent connection attempts of one client would hide the cause of a failure.
-    let lookup_client = context.outgoing.client();
     if config.grpc_server_port == 0 || context.is_standby() {
         return Vec::new();
     }
-    let name_servers = name_servers::with_timeout(&lookup_client, &config, TIMEOUT);
+    let name_servers = name_servers::with_timeout(client, &config, TIMEOUT);
     let mut clusters = name_servers.all_unordered(&request::get_broker_cluster_info());
     let Some(cluster) = clusters.next_value().await else { return Vec::new() };
     let mut addresses = Vec::new();

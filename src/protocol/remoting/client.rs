@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{future, io};
@@ -125,8 +124,8 @@ struct Inner {
 struct Slot {
     /// Held while a connection is being opened, so that callers share the attempt.
     open: tokio::sync::Mutex<Option<Open>>,
-    /// Number of attempts that failed.
-    failures: AtomicU64,
+    /// The error of the last attempt that failed. Each attempt has an `Arc` of its own.
+    failure: Mutex<Option<Arc<(io::ErrorKind, String)>>>,
 }
 
 #[derive(Debug)]
@@ -208,17 +207,18 @@ impl Client {
     /// Returns an open connection to `address`.
     async fn connection(&self, address: &str) -> Result<Connection, CallError> {
         let slot = self.0.slot(address);
-        let failures = slot.failures.load(Ordering::Acquire);
+        let earlier = lock(&slot.failure).clone();
         let mut open = slot.open.lock().await;
         if let Some(open) = &*open
             && !open.connection.is_closed()
         {
             return Ok(open.connection.clone());
         }
-        if slot.failures.load(Ordering::Acquire) != failures {
-            // Someone tried in vain while this call waited; trying again one after the other would take ages.
-            let source =
-                io::Error::new(io::ErrorKind::NotConnected, "a concurrent connection attempt failed");
+        let last = lock(&slot.failure).clone();
+        if let Some(failure) = last.filter(|last| earlier.is_none_or(|earlier| !Arc::ptr_eq(&earlier, last)))
+        {
+            // An attempt has failed while this call waited. Repeating it for each waiting call would take too long.
+            let source = io::Error::new(failure.0, failure.1.clone());
             return Err(CallError::Connect { address: address.to_owned(), source });
         }
         match self.0.security.open(&self.0.config, address, None, (Arc::new(Refuse), 1)).await {
@@ -228,7 +228,7 @@ impl Client {
                 Ok(connection)
             }
             Err(source) => {
-                slot.failures.fetch_add(1, Ordering::Release);
+                *lock(&slot.failure) = Some(Arc::new((source.kind(), source.to_string())));
                 Err(CallError::Connect { address: address.to_owned(), source })
             }
         }

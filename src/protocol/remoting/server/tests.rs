@@ -570,6 +570,12 @@ async fn client_errors_name_the_address() {
     let refused = client.call(&address, heartbeat(3), SOON).await.unwrap_err();
     assert!(matches!(refused, CallError::Connect { .. }));
     assert!(refused.to_string().starts_with(&format!("cannot connect to {address}: ")), "{refused}");
+    // Calls that share an attempt all learn why it has failed.
+    let (first, second) = tokio::join!(client.connect(&address, SOON), client.connect(&address, SOON));
+    assert_eq!(
+        [first.unwrap_err(), second.unwrap_err()].map(|error| error.to_string()),
+        [0; 2].map(|_| refused.to_string())
+    );
     assert!(client.oneway("no address", heartbeat(4), SOON).await.is_err());
 }
 
