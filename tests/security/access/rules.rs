@@ -14,6 +14,7 @@ use super::cluster::*;
 use crate::grpc::telemetry::{Telemetry, producer_settings};
 use crate::harness::grpc::{Headers, pb};
 use crate::harness::*;
+use crate::produce::transactions::{Half, question};
 
 fn pull(group: &str, topic: &str) -> Command {
     Pull { group, topic, ..Pull::default() }.request()
@@ -58,6 +59,28 @@ async fn a_holder_keeps_its_lock_on_the_next_connection_of_a_gateway_that_is_no_
         assert_eq!(granted["lockOKMQSet"].as_array().unwrap().len(), usize::from(is_granted), "{case}");
         open.push(socket);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_follow_a_producer_behind_a_gateway_that_is_no_trusted_proxy() {
+    let checks = ["transactionCheckInterval=300", "transactionTimeOut=100", "transactionCheckMax=1000"];
+    let cluster = Cluster::secured(3, &checks).await;
+    let [leader, follower] = cluster.leader_and_follower().await;
+    ok(&cluster.peer(leader), ADMIN, update_topic("T", 1, "")).await;
+    let connect_as_gateway = async |replica: usize| {
+        let mut socket = Socket::open(&cluster.address(replica)).await;
+        socket.write(b"PROXY TCP4 127.0.0.1 127.0.0.1 4000 10911\r\n").await;
+        socket.ask(1, signed(ADMIN, request::get_raft_status())).await;
+        assert_eq!(socket.ask(2, signed(ADMIN, Consumer::default().heartbeat())).await.0.code, 0);
+        socket
+    };
+    let _cut_off = connect_as_gateway(leader).await;
+    let mut relayed = connect_as_gateway(follower).await;
+    let half =
+        Half::of_answer(&ok(&cluster.peer(leader), ADMIN, Half::request("T", "open", &[])).await, "open");
+    assert_eq!(Half::of_question(&question(&mut relayed).await).key, half.key);
+    let mut returned = connect_as_gateway(leader).await;
+    assert_eq!(Half::of_question(&question(&mut returned).await).key, half.key);
 }
 
 #[tokio::test]
