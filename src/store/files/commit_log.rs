@@ -24,9 +24,9 @@ pub struct CommitLog {
     flushed: AtomicU64,
     committed: AtomicU64,
     truncations: AtomicU64,
-    /// Held while syncing, so that two threads do not sync the same bytes. True once a sync failed: the kernel says so once, and the
-    /// next one would succeed without the bytes.
-    flushing: Mutex<bool>,
+    /// Held while syncing, so that two threads do not sync the same bytes. Keeps the error of a failed sync: the kernel reports it
+    /// once, and the next sync would succeed without the bytes.
+    flushing: Mutex<Option<String>>,
     /// Somebody waits for the next commit.
     awaited: AtomicBool,
     committing: (Mutex<()>, Condvar),
@@ -83,13 +83,13 @@ impl LogReader<'_> {
     }
 }
 
-fn sync_segment(segment: &Segment, failed: &mut bool) -> Result<()> {
-    if *failed {
-        return Err(Error::Poisoned("an earlier sync of the commit log failed".into()));
+fn sync_segment(segment: &Segment, failed: &mut Option<String>) -> Result<()> {
+    if let Some(cause) = failed {
+        return Err(Error::Poisoned(cause.clone()));
     }
-    let synced = segment.file().sync_data();
-    *failed = synced.is_err();
-    synced.map_err(|error| Error::io("sync segment", segment.path(), error))
+    let synced = segment.file().sync_data().map_err(|error| Error::io("sync segment", segment.path(), error));
+    *failed = synced.as_ref().err().map(Error::to_string);
+    synced
 }
 
 impl CommitLog {
@@ -101,7 +101,7 @@ impl CommitLog {
             flushed: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             truncations: AtomicU64::new(0),
-            flushing: Mutex::new(false),
+            flushing: Mutex::new(None),
             awaited: AtomicBool::new(false),
             committing: (Mutex::new(()), Condvar::new()),
         }

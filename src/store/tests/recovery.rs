@@ -189,9 +189,11 @@ fn no_sync_counts_behind_one_that_failed() {
     let mut store = fixture.open();
     store.write("T", 0, "m").unwrap();
     fixture.faults.sync_fails.store(true, Ordering::Relaxed);
-    store.store.log().flush().unwrap_err();
+    let cause = store.store.log().flush().unwrap_err().to_string();
     fixture.faults.sync_fails.store(false, Ordering::Relaxed);
-    store.store.log().flush().unwrap_err();
+    // Either caller may be the first to report the failure.
+    let later = store.store.log().flush().unwrap_err().to_string();
+    assert!(later.ends_with(&cause), "{later}");
     assert_eq!(store.store.log().flushed(), PhysicalOffset(0));
 }
 
