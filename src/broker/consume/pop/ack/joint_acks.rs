@@ -1,7 +1,8 @@
 //! Joins the acknowledgements of one delivery that arrive together, so that they share one record.
 //!
 //! A connection decodes the requests of one read before it polls any of them. An acknowledgement therefore stays open for others until
-//! its first poll, and waits for no timer. If a joint acknowledgement fails, each is repeated alone, and so gets its own result.
+//! its first poll, and waits for no timer. An ordered one also stays open while it waits for its queue. If a joint acknowledgement
+//! fails, each is repeated alone, and so gets its own result.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -57,19 +58,20 @@ impl Drop for Closing {
 }
 
 impl JointAcks {
-    /// Returns the result of `acked`, which has one offset.
-    pub(in crate::consume::pop) fn add<A, F>(
+    /// Returns the result of `acked`, which has one offset. Others can join it until `ready` resolves.
+    pub(in crate::consume::pop) fn add<R, A, F>(
         &self,
         acked: Acknowledged,
         if_stale: IfStale,
-        apply: A,
-    ) -> impl Future<Output = Result<(), Error>> + use<A, F>
+        (ready, apply): (R, A),
+    ) -> impl Future<Output = Result<(), Error>> + use<R, A, F>
     where
+        R: Future<Output = ()> + Send + 'static,
         A: FnOnce(Acknowledged) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let failure = Arc::new(Mutex::new(None));
-        let joint = self.join(&acked, if_stale, (&apply, &failure));
+        let joint = self.join(&acked, if_stale, ready, (&apply, &failure));
         async move {
             if let Some(joint) = joint
                 && joint.await
@@ -90,6 +92,7 @@ impl JointAcks {
         &self,
         acked: &Acknowledged,
         if_stale: IfStale,
+        ready: impl Future<Output = ()> + Send + 'static,
         (apply, failure): (&A, &Arc<Mutex<Option<Error>>>),
     ) -> Option<Shared<Applied>>
     where
@@ -113,6 +116,7 @@ impl JointAcks {
                     Closing { table: Arc::clone(&self.0), identity: Some(acked.identity.clone()) };
                 let (apply, failure) = (apply.clone(), Arc::clone(failure));
                 let applied = async move {
+                    ready.await;
                     let Some(all) = closing.close() else { return false };
                     let is_alone = all.offsets.len() == 1;
                     let Err(error) = apply(all).await else { return true };
@@ -140,6 +144,7 @@ mod tests {
     struct Log {
         acks: JointAcks,
         applied: Arc<Mutex<Vec<Vec<i64>>>>,
+        queue: Arc<tokio::sync::Mutex<()>>,
     }
 
     impl Log {
@@ -153,7 +158,8 @@ mod tests {
                 if acked.offsets.contains(&STALE) { Err(Error::NoMessage(String::new())) } else { Ok(()) }
             };
             let acked = Acknowledged { identity, offsets: vec![offset], invisible_time: 1, revive_qid: 0 };
-            self.acks.add(acked, if_stale, apply).map(|result| result.is_ok())
+            let ready = Arc::clone(&self.queue).lock_owned().map(drop);
+            self.acks.add(acked, if_stale, (ready, apply)).map(|result| result.is_ok())
         }
 
         fn take(&self) -> Vec<Vec<i64>> {
@@ -180,6 +186,20 @@ mod tests {
 
         join_all((100..133).map(|offset| log.ack(1, offset, IfStale::Ignore)).collect::<Vec<_>>()).await;
         assert_eq!(log.take(), [(100..132).collect(), vec![132]]);
+    }
+
+    #[tokio::test]
+    async fn requests_that_arrive_while_the_queue_is_locked_are_joined() {
+        let log = Log::default();
+        let locked = log.queue.lock().await;
+        let acks = [0, 1, 2].map(|offset| {
+            let mut ack = Box::pin(log.ack(1, offset, IfStale::Ignore));
+            assert!(ack.as_mut().now_or_never().is_none());
+            ack
+        });
+        drop(locked);
+        assert_eq!(join_all(acks).await, [true; 3]);
+        assert_eq!(log.take(), [[0, 1, 2]]);
     }
 
     #[tokio::test]

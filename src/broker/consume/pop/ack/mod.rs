@@ -25,7 +25,7 @@ use super::in_flight::{Guarded, committed};
 use super::light_queues::keeps_finished_order;
 use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
-use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, read_flag, subscribed_topic};
+use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, normal_topic, read_flag, subscribed_topic};
 use super::receive::validation::Most;
 use super::revival::records::{CheckPoint, Identity, MESSAGES_MAX, Place};
 use super::revival::revive_queues::{Kind, Running};
@@ -65,9 +65,15 @@ impl Pop {
             invisible_time: handle.invisible_time,
             revive_qid: handle.revive_qid,
         };
+        let ordered = (handle.revive_qid == ORDER_REVIVE_QID).then(|| (Arc::clone(self), key));
+        let queue_is_free = async move {
+            if let Some((pop, key)) = ordered {
+                pop.locks.lock(&key, &normal_topic(&key.topic, &key.group)).await;
+            }
+        };
         let pop = Arc::clone(self);
         let apply = move |acked| async move { pop.acknowledge(&acked, Mode::Apply(if_stale)).await };
-        Ok(self.joint_acks.add(acked, if_stale, apply))
+        Ok(self.joint_acks.add(acked, if_stale, (queue_is_free, apply)))
     }
 
     /// Acknowledges several messages, or none if a handle is rejected. Like RocketMQ, skips those that do not exist.
@@ -209,7 +215,7 @@ impl Pop {
         let guarded = Guarded::new(&self.context, permit, running, committed(pending));
         if !self.context.is_in_group() {
             // Whoever waits first writes the log. The other acknowledgements that have arrived join that write.
-            quorate_base::env::yield_now().await;
+            tokio::task::yield_now().await;
         }
         guarded.committed().await?;
         Ok(())
