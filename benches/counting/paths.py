@@ -124,6 +124,8 @@ PATHS = {
     "send-grpc": Load(grpc_sends, runs=6),
     "send-leader": Load(sends, 0),
     "send-follower": Load(sends, 1, runs=5),
+    "send-alone-leader": Load(lambda port: sends(port, in_flight=1), 0),
+    "send-alone-follower": Load(lambda port: sends(port, in_flight=1), 1),
     "pull": Load(pulls, runs=5),
     "pop": Load(pops, runs=5),
     "pop-alone": Load(lambda port: pops(port, in_flight=1)),

@@ -19,6 +19,7 @@ from .migration import migrated_group
 from .others import jetstream, kafka, nats_bench
 from .paced import drive, drive_nats, drive_rocketmq, new_topic
 from .peaks import peak
+from .pops import drain
 from .probes import floor_loop, write_loop
 
 FLUSH = {"page cache": "ASYNC_FLUSH", "fsync": "SYNC_FLUSH"}
@@ -28,6 +29,9 @@ ONE_SENDER = {"sync1": {"senders": 1, "connections": 1}}
 NATS_SENDS = {"sync1": "sync --clients 1", "sync64": "sync --clients 64", "window1024": "async --clients 4 --batch 256"}
 LONE_RATE = 300
 RATES = (200, 2000, 20_000)
+SIZING_RATES = (200, 600, 2000, 6000, 20_000)
+# The acknowledgements in flight of an ordered consumer. The unordered one always has 32.
+ORDERED_ACKS = {"32 acknowledgements in flight": 32, "one acknowledgement in flight": 1}
 # The driver's JVM compiles its hot paths in this time.
 DRIVER_WARMUP_S = 15
 # The operation, the warm-up in seconds and the keys of the Java driver. Each load starts a JVM, which needs its own warm-up.
@@ -180,6 +184,20 @@ def consumers(options: Options) -> Runs:
                for row in prefixed(name, paced(options, "SYNC_FLUSH", client, RATES, through_gateway))]
 
 
+def modest(options: Options) -> Runs:
+    while True:
+        yield [{"side": "subject", **row} for row in paced(options, "SYNC_FLUSH", "push", SIZING_RATES)]
+
+
+def ordered(options: Options) -> Runs:
+    with up(options, "SYNC_FLUSH") as cluster:
+        cluster.fill(CACHED_MESSAGES * -(-options.seconds // 5))
+        for run in count():
+            yield [{**row, "load": load} for load, in_flight in ORDERED_ACKS.items()
+                   for row in alternate(run, partial(drain, cluster, f"any-{run}-{in_flight}", False, 32),
+                                        partial(drain, cluster, f"fifo-{run}-{in_flight}", True, in_flight))]
+
+
 def groups(options: Options) -> Runs:
     def measure(number: int) -> list[Row]:
         with up(options, "SYNC_FLUSH", groups=number) as cluster:
@@ -298,6 +316,6 @@ def delivery(options: Options) -> Runs:
         yield alternate(run, partial(measure, 1), partial(measure, 3))
 
 
-PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, overload)}
+PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, overload, modest)}
 PARTS = PUBLISHED | {part.__name__.replace("_", "-"): part for part in (
-    lone, paced_nats, paced_controller, paced_kafka, batches, consumers, slave, steady, migration, builds, floor, pages, delivery)}
+    lone, paced_nats, paced_controller, paced_kafka, batches, consumers, ordered, slave, steady, migration, builds, floor, pages, delivery)}

@@ -198,6 +198,17 @@ def batches(rows: Rows) -> list[str]:
     return [comparison(rows, "Kafka", "Quorate", "msgs_per_s", "cpu_us"), origin(rows, "jvm_warmup")]
 
 
+def modest(rows: Rows) -> list[str]:
+    lines = [[load, spread([row["cpu_us"] for row in own]), spread([row["cpu_us"] * row["msgs_per_s"] / 1e6 for row in own])]
+             for load, own in by_load(rows).items()]
+    return [paragraph("A Raft group of three with `SYNC_FLUSH` delivers 1 KiB messages from a Java producer to a push consumer:"),
+            table(["Rate", "CPU of all replicas per message, µs", "Cores in use"], lines), origin(rows, "jvm_warmup")]
+
+
+def ordered(rows: Rows) -> list[str]:
+    return [per_load(rows, "Unordered, 32 in flight", "Ordered", "msgs_per_s", "cpu_us"), origin(rows)]
+
+
 def consumers(rows: Rows) -> list[str]:
     keys = ("msgs_per_s", "p50_ms", "p99_ms", "cpu_us", "switches", "entries")
     lines = [[load, *(spread([row[key] for row in own if key in row]) for key in keys)] for load, own in by_load(rows).items()]
@@ -208,7 +219,7 @@ SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
     "controller": rocketmq, "single": rocketmq, "paced-nats": partial(paced, "NATS JetStream"), "paced-kafka": partial(paced, "Kafka"),
     "paced-controller": partial(paced, "Apache RocketMQ"),
     **{section.__name__: section for section in (nats, groups, backlog, slave, steady, overload, sizing, migration, builds, floor, pages,
-                                                 delivery, lone, batches, consumers)}}
+                                                 delivery, lone, batches, consumers, modest, ordered)}}
 
 
 def sections(rows: Rows) -> dict[str, str]:
