@@ -13,8 +13,8 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_base::env::{shielded, yield_now};
 use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tracing::debug;
@@ -113,7 +113,7 @@ pub async fn serve_service<S, B>(
                 debug!(%error, "HTTP connection closed");
             }
         });
-        open.push((connections.spawn(shielded(serving)), used));
+        open.push((connections.spawn(serving), used));
     }
     connections.shutdown().await;
 }

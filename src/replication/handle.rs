@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use quorate_base::env::{Clock, Disk, lock, spawn_blocking};
 use quorate_base::metrics::Histogram;
 use quorate_base::model::placement::Preference;
 use quorate_base::model::{LogExtent, QueueOffset, Site, Takeover, Term, Topic};
 use quorate_metadata::{Metadata, MetadataCommand, OffsetTable};
 use quorate_store::{Draft, Listener, Opened, Store, StoreConfig};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -32,6 +30,7 @@ const CHANGES_AT_A_TIME: usize = 1000;
 pub struct Replication {
     pub(super) mode: Mode,
     role: watch::Receiver<Role>,
+    _threads: Option<Arc<raft::threads::Owner>>,
 }
 
 #[derive(Debug, Clone)]
@@ -51,19 +50,20 @@ impl Replication {
     ) -> std::io::Result<Self> {
         let (_, role) = watch::channel(Role::Leader(Term(0)));
         let mode = Arc::new(none::NoReplication::start(opened, metadata, flush, limits)?);
-        Ok(Self { mode: Mode::None(mode), role })
+        Ok(Self { mode: Mode::None(mode), role, _threads: None })
     }
 
     /// Starts as the slave of another broker, on an opened store. [`Slave::follow`] begins to copy.
     pub fn start_slave(opened: Opened, metadata: Arc<Metadata>) -> std::io::Result<(Self, Arc<Slave>)> {
         let (_, role) = watch::channel(Role::Follower { term: Term(0), leader: None });
         let slave = Arc::new(Slave::start(opened, metadata)?);
-        Ok((Self { mode: Mode::Slave(Arc::clone(&slave)), role }, slave))
+        Ok((Self { mode: Mode::Slave(Arc::clone(&slave)), role, _threads: None }, slave))
     }
 
     /// Opens the store of a replica of a Raft group and takes part in the group.
     ///
-    /// Returns when the store is recovered and the Raft port is open. [`Replication::role`] reports the leader.
+    /// Returns when the store is recovered and the Raft port is open. [`Replication::role`] reports the leader. `auth` protects the
+    /// connections between replicas.
     pub async fn start_group(
         store: StoreConfig,
         listener: Listener,
@@ -71,38 +71,21 @@ impl Replication {
         settings: GroupSettings,
         limits: QueueLimits,
         (disk, clock): (Disk, Clock),
-    ) -> Result<Self, Error> {
-        Self::start_group_with(store, listener, metadata, settings, limits, (disk, clock), (None, None)).await
-    }
-
-    /// Like [`Replication::start_group`]. `auth` protects the connections between replicas. With `runtime`, the replica runs there,
-    /// so that the caller's tasks cannot delay its heartbeats.
-    pub async fn start_group_with(
-        store: StoreConfig,
-        listener: Listener,
-        metadata: Arc<Metadata>,
-        settings: GroupSettings,
-        limits: QueueLimits,
-        (disk, clock): (Disk, Clock),
-        (auth, runtime): (Option<Arc<PeerAuth>>, Option<&Handle>),
+        auth: Option<Arc<PeerAuth>>,
     ) -> Result<Self, Error> {
         let sockets = auth.map_or(raft::Sockets::Tcp, raft::Sockets::Authenticated);
         let links = raft::Links::default();
         let start = raft::Start { store, listener, metadata, settings, limits, disk, clock, sockets, links };
-        Self::start_replica(start, runtime).await
+        Self::start_replica(start).await
     }
 
-    pub(super) async fn start_replica(start: raft::Start, runtime: Option<&Handle>) -> Result<Self, Error> {
-        let starting: BoxFuture<'static, _> =
-            Box::pin(raft::Group::start(start, runtime.map(|_| Handle::current())));
-        let group = match runtime {
-            Some(runtime) => {
-                runtime.spawn(starting).await.map_err(|error| Error::Failed(error.to_string()))??
-            }
-            None => starting.await?,
-        };
+    pub(super) async fn start_replica(start: raft::Start) -> Result<Self, Error> {
+        let (runtimes, owner) = raft::threads::start(start.disk.threads())
+            .map_err(|error| Error::Failed(format!("cannot start the threads of Raft: {error}")))?;
+        let starting = runtimes.event_loop.clone().spawn(raft::Group::start(start, runtimes));
+        let group = starting.await.map_err(|error| Error::Failed(error.to_string()))??;
         let role = group.role.subscribe();
-        Ok(Self { mode: Mode::Group(group), role })
+        Ok(Self { mode: Mode::Group(group), role, _threads: Some(Arc::new(owner)) })
     }
 
     /// Returns the right to write, if this broker leads.
@@ -405,6 +388,13 @@ impl Replication {
     pub fn limit_catch_up(&self, rate: Box<dyn Fn() -> u64 + Send + Sync>) {
         if let Ok(group) = self.group() {
             group.limit_catch_up(rate);
+        }
+    }
+
+    /// Tells a follower whether consumers wait for its messages. Without any, it may apply them some milliseconds later.
+    pub fn watch_readers(&self, are_waiting: Box<dyn Fn() -> bool + Send + Sync>) {
+        if let Ok(group) = self.group() {
+            group.context.readers.watch(are_waiting);
         }
     }
 

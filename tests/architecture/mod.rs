@@ -104,10 +104,9 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Calls that only one file may make, with that file.
-const WRAPPED: [(&str, &str); 5] = [
+const WRAPPED: [(&str, &str); 4] = [
     // The public `Server::bind` accepts any of tokio's address types.
     ("lookup_host", "protocol::remoting::server"),
-    ("task::yield_now", "base::env::deferred_wakes"),
     ("PoisonError", "base::env::mutex"),
     ("tokio::spawn", "base::env::tasks"),
     ("task::spawn_blocking", "base::env::tasks"),

@@ -7,9 +7,9 @@ mod binary;
 mod cgroup;
 mod clock;
 mod cpu_account;
-mod deferred_wakes;
 mod disk;
 mod escape;
+mod event_loop;
 mod faults;
 pub mod fd_passing;
 mod known_bad;
@@ -29,7 +29,6 @@ mod random;
 mod service;
 mod spares;
 mod spool;
-mod strand;
 mod tasks;
 pub mod test_tier;
 pub mod test_volume;
@@ -37,7 +36,6 @@ mod text;
 mod threads;
 mod ticks;
 mod usage;
-mod watchdog;
 mod zone;
 
 pub use access_error::explain_access;
@@ -45,9 +43,9 @@ pub use allocator::fit_allocator;
 pub use binary::{from_binary, take_binary, to_binary};
 pub use clock::Clock;
 pub use cpu_account::CpuAccount;
-pub use deferred_wakes::{shielded, yield_now};
 pub use disk::{Disk, File, Lock, lacks_room};
 pub use escape::{Escaped, is_control};
+pub use event_loop::{EventLoop, JobFailed, LoopOwner, OwnedRuntime, aside, aside_at_once};
 pub use faults::{Change, Faults};
 pub use known_bad::KnownBad;
 pub use log_destination::{announce_boot, announce_proxy_boot};
@@ -68,7 +66,6 @@ pub use service::{
     take_stored_descriptors, without_start_timeout,
 };
 pub use spool::Spool;
-pub use strand::{JoinError, Joined, Strand, aside, aside_at_once};
 pub use tasks::{spawn, spawn_blocking, subtask, to_completion};
 pub use text::{
     PropertiesEncoding, TextError, check_no_nul, decode_json, decode_text, is_malformed,

@@ -9,12 +9,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::cpu_account::CpuAccount;
-use super::deferred_wakes::shielded;
 
-/// Like [`tokio::spawn`], for a [`shielded`] task.
+/// Like [`tokio::spawn`].
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    let task: BoxFuture<'static, T> = Box::pin(task);
-    spawn_unshielded(shielded(task))
+    tokio::spawn::<BoxFuture<'static, T>>(Box::pin(task))
 }
 
 /// Runs `work` in the task that awaits it. If that gives up, the work continues in a task of its own.
@@ -40,20 +38,13 @@ pub fn to_completion<T: Send + 'static>(
     })
 }
 
-/// Prepares a task for a `JoinSet`. It is [`shielded`], and charged to the caller's [`CpuAccount`].
+/// Prepares a task for a `JoinSet`. It is charged to the caller's [`CpuAccount`].
 pub fn subtask<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
     let mut task: BoxFuture<'static, T> = Box::pin(task);
     if let Some(account) = CpuAccount::current() {
         task = account.charge(task);
     }
-    Box::pin(shielded(task))
-}
-
-/// For the tasks that run strands and their jobs, which have rules of their own.
-pub(super) fn spawn_unshielded<T: Send + 'static>(
-    task: impl Future<Output = T> + Send + 'static,
-) -> JoinHandle<T> {
-    tokio::spawn::<BoxFuture<'static, T>>(Box::pin(task))
+    task
 }
 
 /// Like [`tokio::task::spawn_blocking`]. The work is charged to the caller's [`CpuAccount`].

@@ -96,7 +96,7 @@ impl<R: Rule> LongPolls<R> {
     }
 
     /// Returns the number of held requests.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
     }
 

@@ -9,7 +9,6 @@ use quorate_config::{BrokerConfig, Loaded};
 use quorate_protocol::net::Trust;
 use quorate_replication::Replication;
 use quorate_store::{Event, Failure, Listener};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::error::{StartError, log_failed};
@@ -23,10 +22,7 @@ pub(super) struct Dormant {
 }
 
 impl Dormant {
-    pub(super) async fn open(
-        config: &Loaded<BrokerConfig>,
-        raft: Option<&Handle>,
-    ) -> Result<Self, StartError> {
+    pub(super) async fn open(config: &Loaded<BrokerConfig>) -> Result<Self, StartError> {
         let disk = Disk::real();
         check_volumes(config, &disk)?;
         let Prepared { outgoing, peer_auth, .. } = Prepared::load(config, &disk)?;
@@ -42,7 +38,7 @@ impl Dormant {
         });
         let peers = (peer_auth, Arc::new(Trust::new(&config.trusted_addresses)), outgoing.client());
         let outside = (disk, Clock::system());
-        let opening = open_replica(config, settings, &metadata, listener.holding_log(), outside, peers, raft);
+        let opening = open_replica(config, settings, &metadata, listener.holding_log(), outside, peers);
         Ok(Self { replication: opening.await?, failed })
     }
 }

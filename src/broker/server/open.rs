@@ -14,7 +14,6 @@ use quorate_protocol::net::Trust;
 use quorate_protocol::remoting::Client;
 use quorate_replication::{GroupSettings, PeerAuth, QueueLimits, Replication, SlaveGate, Slaves};
 use quorate_store::{Listener, Opened, Store, StoreDirectory};
-use tokio::runtime::Handle;
 use tracing::info;
 
 use super::error::{StartError, log_failed};
@@ -43,7 +42,6 @@ pub(super) async fn open(
     listener: Listener,
     address: SocketAddr,
     Ports { auth, trust, slave_gate, client }: Ports,
-    raft: Option<&Handle>,
 ) -> Result<((Replication, Ha), Arc<Metadata>), StartError> {
     let group = group_settings(config);
     log_store_path(config, disk);
@@ -70,7 +68,7 @@ pub(super) async fn open(
             // The port may have been chosen by the system.
             let settings = GroupSettings { client_address: peer_address(config, address), ..settings };
             let outside = (disk.clone(), clock.clone());
-            open_replica(config, settings, &metadata, listener, outside, (auth.clone(), trust, client), raft)
+            open_replica(config, settings, &metadata, listener, outside, (auth.clone(), trust, client))
                 .await?
         }
     };
@@ -94,7 +92,6 @@ pub(super) async fn open_replica(
     listener: Listener,
     outside: (Disk, Clock),
     (auth, trust, client): (Option<Arc<PeerAuth>>, Arc<Trust>, Client),
-    raft: Option<&Handle>,
 ) -> Result<Replication, StartError> {
     let is_protected = !auth.as_ref().is_some_and(|auth| auth.enforces());
     let settings = GroupSettings {
@@ -104,8 +101,7 @@ pub(super) async fn open_replica(
     };
     let (store, metadata) = (store_config_in_group(config, &metadata.settings().all()), Arc::clone(metadata));
     let limits = queue_limits(config);
-    Ok(Replication::start_group_with(store, listener, metadata, settings, limits, outside, (auth, raft))
-        .await?)
+    Ok(Replication::start_group(store, listener, metadata, settings, limits, outside, auth).await?)
 }
 
 fn queue_limits(config: &BrokerConfig) -> QueueLimits {

@@ -8,13 +8,13 @@ use std::process::ExitCode;
 use clap::Parser;
 use futures_util::future::select_all;
 use quorate_base::env::{
-    Disk, LogOptions, ServerSignals, Stop, announce_proxy_boot, data_limit, notify_ready, print_lines,
+    Disk, LogOptions, OwnedRuntime, ServerSignals, Stop, announce_proxy_boot, notify_ready, print_lines,
     raise_file_limit, report_error, report_warnings, spawn, without_start_timeout,
 };
 use quorate_base::model::memory;
 use quorate_config::{self as config, BrokerConfig, Environment, Loaded, NameClash, ProxyConfig, Sources};
 use quorate_protocol::net::descriptors::warn_of_low_limit;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tracing::{error, warn};
 
@@ -136,24 +136,21 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
         configs.iter().map(|config| config.connections_max).max().unwrap_or(0),
         "connectionsMax",
     );
-    let groups = configs.iter().filter(|config| config.enable_dleger_commit_log).count();
-    let (runtime, raft) = match runtimes(configs.len(), groups) {
-        Ok(runtimes) => runtimes,
+    let runtime = match runtime(configs.len()) {
+        Ok(runtime) => runtime,
         Err(error) => {
             report_error(format_args!("cannot start the async runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
-    let served = runtime.block_on(serve(
+    let served = runtime.get().block_on(serve(
         configs,
         child,
-        raft.as_ref().map(Runtime::handle),
         &|index| load(&options, &proxy, index),
         options.proxy.enable_proxy,
     ));
-    // Dropping it would wait for the thread of a recovery that was given up; the next start recovers again.
-    runtime.shutdown_background();
-    raft.into_iter().for_each(Runtime::shutdown_background);
+    // This does not wait for the thread of a recovery that was given up; the next start recovers again.
+    drop(runtime);
     match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
@@ -163,20 +160,11 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Returns the runtime for requests and, if there are Raft groups, one that no request can occupy for them.
-fn runtimes(brokers: usize, groups: usize) -> std::io::Result<(Runtime, Option<Runtime>)> {
-    const STACK_BYTES: u64 = 2 << 20;
-    let start = |builder: &mut Builder, workers| {
-        if let Some(limit) = data_limit() {
-            // The limit counts whole stacks, so tokio's 512 threads would take 1 GiB of it.
-            builder.max_blocking_threads((limit / 8 / STACK_BYTES).clamp(16, 512) as usize);
-        }
-        builder.worker_threads(workers).enable_all().build()
-    };
+/// Returns the runtime for requests. Each Raft replica starts threads of its own.
+fn runtime(brokers: usize) -> std::io::Result<OwnedRuntime> {
     // Each broker may have one wait for its disk.
     let workers = std::thread::available_parallelism().map_or(1, usize::from).max(brokers + 1);
-    let raft = (groups > 0).then(|| start(Builder::new_multi_thread().thread_name("raft"), groups + 1));
-    Ok((start(&mut Builder::new_multi_thread(), workers)?, raft.transpose()?))
+    OwnedRuntime::new(Builder::new_multi_thread().worker_threads(workers))
 }
 
 /// Returns one file for each broker of this process, and warns of those that it omits.
@@ -251,7 +239,6 @@ fn check_files(configs: &[Loaded<BrokerConfig>]) -> Vec<String> {
 async fn serve(
     configs: Vec<Loaded<BrokerConfig>>,
     child: Option<UnixStream>,
-    raft: Option<&Handle>,
     load: Load<'_>,
     is_proxy: bool,
 ) -> Result<(), String> {
@@ -268,7 +255,7 @@ async fn serve(
     let mut result = Ok(());
     let mut running = Vec::new();
     let serving = async {
-        without_start_timeout(start_all(configs, &endpoints, child.as_ref(), raft, &mut running)).await?;
+        without_start_timeout(start_all(configs, &endpoints, child.as_ref(), &mut running)).await?;
         if is_proxy && running.iter().any(|broker| broker.config.grpc_port().is_some()) {
             announce_proxy_boot(config::PROXY_BOOT_LINE);
         }
@@ -319,7 +306,6 @@ async fn start_all<'a>(
     configs: Vec<Loaded<BrokerConfig>>,
     endpoints: &'a Endpoints,
     child: Option<&'a Child>,
-    raft: Option<&'a Handle>,
     running: &mut Vec<Supervisor<'a>>,
 ) -> Result<(), String> {
     let count = configs.len();
@@ -330,7 +316,6 @@ async fn start_all<'a>(
             config,
             endpoints,
             child,
-            raft,
             is_alone: count == 1,
             running: None,
             dormant: None,

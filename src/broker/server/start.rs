@@ -9,7 +9,6 @@ use quorate_grpc as grpc;
 use quorate_protocol::net::Trust;
 use quorate_protocol::remoting::{Observer, Server};
 use quorate_store::{Event, Listener, RecoveryProgress};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -62,18 +61,16 @@ use crate::{floating, registration, slave};
 
 /// Opens the store, binds the ports and starts registering. Returns when the broker accepts requests.
 pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Result<Running, StartError> {
-    start_reporting(config, disk, clock, Arc::default(), None, None).await
+    start_reporting(config, disk, clock, Arc::default(), None).await
 }
 
-/// Like [`start`], and reports the progress of the store's recovery. A floating address needs `child`. A Raft replica runs on
-/// the runtime `raft`, if there is one.
+/// Like [`start`], and reports the progress of the store's recovery. A floating address needs `child`.
 pub(super) async fn start_reporting(
     mut config: Loaded<BrokerConfig>,
     disk: Disk,
     clock: Clock,
     recovery: Arc<RecoveryProgress>,
     child: Option<&Child>,
-    raft: Option<&Handle>,
 ) -> Result<Running, StartError> {
     memory::expect_brokers(1);
     check_volumes(&config, &disk)?;
@@ -122,7 +119,6 @@ pub(super) async fn start_reporting(
         store_listener.holding_log().reporting_to(recovery),
         address,
         Ports { auth: peer_auth.clone(), trust: Arc::clone(&trust), slave_gate, client: outgoing.client() },
-        raft,
     );
     let ((log, metadata), ([listener, fast_listener], grpc_listener)) =
         open_behind(([listener, fast_listener], grpc_listener), &config, opening).await?;
@@ -168,6 +164,8 @@ pub(super) async fn start_reporting(
     context.replication.limit_catch_up(Box::new(move || {
         configured.upgrade().map_or(0, |context| context.config().raft_catch_up_bytes_per_second)
     }));
+    let held = Arc::clone(&holds);
+    context.replication.watch_readers(Box::new(move || held.count() > 0));
     if context.leads() {
         // In a Raft group, the first leader creates them.
         system_topics::make(&context).await.map_err(log_failed)?;

@@ -8,7 +8,6 @@ use quorate_base::env::{Clock, Disk, spawn_blocking};
 use quorate_config::{self as config, BrokerConfig, Loaded};
 use quorate_replication::SavedReplica;
 use quorate_store::{Failure, FailureKind, StoreDirectory};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
@@ -58,8 +57,6 @@ pub(super) struct Supervisor<'a> {
     pub(super) config: Loaded<BrokerConfig>,
     pub(super) endpoints: &'a Endpoints,
     pub(super) child: Option<&'a Child>,
-    /// The runtime of the Raft replicas.
-    pub(super) raft: Option<&'a Handle>,
     /// Whether the process has no other broker. It then exits instead of waiting for an operator.
     pub(super) is_alone: bool,
     pub(super) running: Option<Running>,
@@ -89,7 +86,7 @@ impl Supervisor<'_> {
         }
         let root = &self.config.store_path_root_dir;
         if self.config.enable_dleger_commit_log && (self.is_removed || SavedReplica::is_removed(root)) {
-            self.dormant = Some(Dormant::open(&self.config, self.raft).await?);
+            self.dormant = Some(Dormant::open(&self.config).await?);
             self.endpoints.removed(self.index);
             stopped::set(&self.config, None);
             info!(
@@ -99,14 +96,8 @@ impl Supervisor<'_> {
             return Ok(());
         }
         let recovery = self.endpoints.recovery(self.index);
-        let starting = start_reporting(
-            self.config.clone(),
-            Disk::real(),
-            Clock::system(),
-            recovery,
-            self.child,
-            self.raft,
-        );
+        let starting =
+            start_reporting(self.config.clone(), Disk::real(), Clock::system(), recovery, self.child);
         let broker = match starting.await {
             Err(StartError::Rebuilding(reason)) => {
                 self.report(&Stop::Rebuild(reason));

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_base::env::{spawn, yield_now};
+use quorate_base::env::spawn;
 use quorate_replication::{LeaderPermit, Role};
 use tokio::task::JoinHandle;
+use tokio::task::yield_now;
 
 use super::ledger::Ledger;
 use super::shutdown::Shutdown;

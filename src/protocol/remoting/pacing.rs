@@ -32,7 +32,7 @@ impl Pacer {
         if self.bytes >= SLICE_BYTES {
             self.bytes = 0;
             let _turn = tokio::time::timeout(WAIT_MAX, TURNS.acquire()).await;
-            quorate_base::env::yield_now().await;
+            tokio::task::yield_now().await;
         }
     }
 }

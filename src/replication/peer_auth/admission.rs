@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use quorate_base::env::yield_now;
 use quorate_protocol::net::{Listener, descriptors};
 use tokio::net::TcpStream;
+use tokio::task::yield_now;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tracing::debug;

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tracing::error;
 
 use super::storage::{Log, Raft, Shared, blocking};
+use super::transport::readers::Readers;
 use super::transport::wire::HelloResponse;
 use super::transport::{Connections, LeaseAck};
 use super::types::{LogId, Membership};
@@ -29,6 +30,7 @@ pub(crate) struct Context {
     pub(crate) shared: Arc<Shared>,
     pub(crate) log: Log,
     pub(crate) connections: Connections,
+    pub(crate) readers: Readers,
     /// The newest term whose leadership was offered to another replica, which may take it regardless of the lease.
     pub(crate) transferred_term: AtomicU64,
     /// Set when the replica has joined the group.
@@ -60,6 +62,7 @@ impl Context {
             shared,
             log,
             connections,
+            readers: Readers::default(),
             transferred_term,
             raft,
             outside_reason,

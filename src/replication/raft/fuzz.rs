@@ -48,7 +48,7 @@ pub fn message(data: &[u8]) {
         }),
         3 => converted(data, |response: wire::AppendResponse| {
             let known = wire::append_result(response).ok()?;
-            Some((wire::AppendResponse { lease_ms: 0, ..response }, known.into()))
+            Some((wire::AppendResponse { lease_ms: 0, has_no_readers: false, ..response }, known.into()))
         }),
         4 => converted(data, |head: wire::SnapshotHead| {
             let target = head.target.clone().unwrap_or_default();

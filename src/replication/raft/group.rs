@@ -7,13 +7,13 @@ use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
-use quorate_base::env::{Clock, Disk, Joined, LogOnce, Strand, lock};
+use quorate_base::env::{Clock, Disk, LogOnce, lock};
 use quorate_base::model::Term;
 use quorate_metadata::Metadata;
 use quorate_safety::Act;
 use quorate_store::{Listener, OpenedEntries, Store, StoreConfig, Threads};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::error;
 
@@ -29,6 +29,7 @@ use super::retention::{Purger, Surveyor};
 use super::service::Service;
 use super::status::status_of;
 use super::storage::{Log, Machine, Opened, Raft, Shared, StateImage, blocking, open};
+use super::threads::Runtimes;
 use super::transport::{Connections, Links, Replica, Sockets, Timing, serve};
 use crate::tables::save;
 use crate::{Error, FlushMode, GroupSettings, GroupStatus, QueueLimits, Role};
@@ -73,9 +74,8 @@ pub(crate) struct Group {
     pub(crate) forced_promotion: ForcedPromotion,
     pub(crate) join: Arc<Join>,
     pub(crate) removal: Removal,
-    /// Runs openraft, the connections and the tasks that exchange messages with them.
-    pub(super) strand: Strand,
-    tasks: Mutex<Vec<Joined<()>>>,
+    pub(super) runtimes: Runtimes,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
     maintenance: Mutex<Option<Threads>>,
     is_stopped: AtomicBool,
     /// Set if the replica is restarted after it has stopped to replace an incomplete log.
@@ -85,9 +85,8 @@ pub(crate) struct Group {
 type Task = for<'a> fn(&'a Group) -> BoxFuture<'a, ()>;
 
 impl Group {
-    /// Opens the store, listens on the Raft port, and joins the group as soon as that is safe. `requests` is the runtime that serves
-    /// clients, if it is not the current one.
-    pub(crate) async fn start(start: Start, requests: Option<Handle>) -> Result<Arc<Self>, Error> {
+    /// Opens the store, listens on the Raft port, and joins the group as soon as that is safe. Runs on the event loop.
+    pub(crate) async fn start(start: Start, runtimes: Runtimes) -> Result<Arc<Self>, Error> {
         let Start { store, listener, metadata, settings, limits, disk, clock, sockets, links } = start;
         let own = settings
             .address_of(settings.id)
@@ -134,8 +133,8 @@ impl Group {
         let machine = Machine::new(shared.clone(), committer, log.clone());
 
         let who = Replica { group: settings.group.clone(), id, identity: replica.identity };
-        let (strand, timing) = (Strand::default(), Timing::new(settings.heartbeat(), settings.lease()));
-        let connections = Connections::new(who.clone(), timing, sockets, strand.clone())
+        let timing = Timing::new(settings.heartbeat(), settings.lease());
+        let connections = Connections::new(who.clone(), timing, sockets, runtimes.event_loop.clone())
             .with_store(&shared.store)
             .with_witness(restrictions.reversion.witness.clone())
             .with_clock(shared.clock.clone())
@@ -146,7 +145,7 @@ impl Group {
             context.diverge(reason);
         }
         let ctx = || context.clone();
-        let fitness = Arc::new(Fitness::new(ctx(), requests));
+        let fitness = Arc::new(Fitness::new(ctx(), runtimes.requests.clone()));
         let contact = Arc::new(Contact::new(ctx()));
         let fence = Arc::new(Fence::open(ctx(), replica.identity).map_err(failed)?);
         let addresses = Arc::new(Addresses::new(ctx(), fence.clone()));
@@ -230,7 +229,7 @@ impl Group {
             forced_promotion,
             join,
             removal,
-            strand,
+            runtimes,
             tasks: Mutex::default(),
             maintenance: Mutex::new(Some(maintenance)),
             is_stopped: AtomicBool::new(false),
@@ -238,11 +237,16 @@ impl Group {
         });
 
         group.context.connections.allow_snapshots(group.log_start.is_complete());
-        let server =
-            serve(raft_listener, who, Arc::new(group.service()), &group.strand, group.context.stopping());
+        let server = serve(
+            raft_listener,
+            who,
+            Arc::new(group.service()),
+            &group.runtimes.event_loop,
+            group.context.stopping(),
+        );
         let joiner = group.clone();
         let joining =
-            Strand::default().spawn(async move { joiner.join.run(joiner.start_raft(machine)).await });
+            group.runtimes.upkeep.spawn(async move { joiner.join.run(joiner.start_raft(machine)).await });
         lock(&group.tasks).extend([server, joining]);
         group.spawn_apart(&[
             |group| {
@@ -303,7 +307,7 @@ impl Group {
         let raft = Raft::build(context.id(), config, network, context.log.clone(), machine).await;
         let raft = raft.map_err(|error| Error::Failed(format!("cannot start Raft: {error}")))?;
         let starting = raft.clone();
-        let started = self.strand.spawn(async move { starting.run() }).await;
+        let started = self.runtimes.event_loop.spawn(async move { starting.run() }).await;
         started.map_err(|error| Error::Failed(format!("cannot start Raft: {error}")))?;
         self.addresses.relocate_self();
         context.set_raft(raft.clone());
@@ -315,36 +319,36 @@ impl Group {
             |group| Box::pin(group.restrictions.resolve_tail_cut(&group.context, group.started())),
             |group| Box::pin(group.restrictions.resolve_reversions(&group.context, group.started())),
         ]);
-        self.spawn(
-            &self.strand,
-            &[
-                |group| Box::pin(group.context.publish_state_changes(group.started())),
-                |group| Box::pin(group.role.run(group.started())),
-                |group| Box::pin(group.addresses.poll_leader(group.started())),
-                |group| Box::pin(send_heartbeats(&group.context, group.started())),
-                |group| Box::pin(group.proposer.expire_uncommitted()),
-                |group| Box::pin(group.fitness.run(group.started())),
-                |group| Box::pin(group.transfer.watch(group.started())),
-                |group| Box::pin(group.election_timer.run(group.started(), &group.early_election)),
-                |group| Box::pin(group.early_election.run(group.started())),
-                |group| Box::pin(group.proposer.run(group.started())),
-                |group| Box::pin(group.proposer.commit_offsets_periodically()),
-            ],
-        );
+        self.spawn(&[
+            |group| Box::pin(group.context.publish_state_changes(group.started())),
+            |group| Box::pin(group.role.run(group.started())),
+            |group| Box::pin(group.addresses.poll_leader(group.started())),
+            |group| Box::pin(send_heartbeats(&group.context, group.started())),
+            |group| Box::pin(group.proposer.expire_uncommitted()),
+            |group| Box::pin(group.fitness.run(group.started())),
+            |group| Box::pin(group.transfer.watch(group.started())),
+            |group| Box::pin(group.election_timer.run(group.started(), &group.early_election)),
+            |group| Box::pin(group.early_election.run(group.started())),
+            |group| Box::pin(group.proposer.run(group.started())),
+            |group| Box::pin(group.proposer.commit_offsets_periodically()),
+        ]);
         Ok(raft)
     }
 
-    /// Spawns tasks in order. They keep the group alive until it is stopped.
-    fn spawn(self: &Arc<Self>, strand: &Strand, tasks: &[Task]) {
-        lock(&self.tasks).extend(tasks.iter().map(|&task| {
-            let group = self.clone();
-            strand.spawn(async move { task(&group).await })
-        }));
+    /// Spawns tasks on the event loop, in order. They keep the group alive until it is stopped.
+    fn spawn(self: &Arc<Self>, tasks: &[Task]) {
+        lock(&self.tasks)
+            .extend(tasks.iter().map(|&task| self.runtimes.event_loop.spawn(self.clone().run(task))));
     }
 
-    /// Spawns tasks that can block on the disk, each in a tokio task of its own.
+    /// Likewise, for tasks that can block on the disk.
     fn spawn_apart(self: &Arc<Self>, tasks: &[Task]) {
-        tasks.chunks(1).for_each(|task| self.spawn(&Strand::default(), task));
+        lock(&self.tasks)
+            .extend(tasks.iter().map(|&task| self.runtimes.upkeep.spawn(self.clone().run(task))));
+    }
+
+    async fn run(self: Arc<Self>, task: Task) {
+        task(&self).await;
     }
 
     fn started(&self) -> &Raft {

@@ -24,6 +24,7 @@ mod status;
 mod storage;
 #[cfg(test)]
 mod tests;
+pub(crate) mod threads;
 mod transport;
 mod types;
 

@@ -163,6 +163,10 @@ impl Local for Service {
         self.context.raft().cloned()
     }
 
+    fn has_readers(&self) -> bool {
+        self.context.readers.are_present()
+    }
+
     fn lease_grant(&self) -> &LeaseGrant {
         self.early_election.grant()
     }

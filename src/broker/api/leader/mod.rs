@@ -103,7 +103,7 @@ impl Origin<'_> {
             let outcome = operation.execute(self).await?;
             if is_send {
                 // Whoever waits first writes the log. The other sends that have arrived join that write.
-                quorate_base::env::yield_now().await;
+                tokio::task::yield_now().await;
             }
             return outcome.settled().await;
         }

@@ -1,6 +1,6 @@
 //! The writing part of a connection's task: waits for answers that come later, and writes all frames.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io::{self, IoSlice};
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
-use futures_util::future::CatchUnwind;
+use futures_util::future::{CatchUnwind, Either};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use quorate_base::env::{lock, unmapped_bytes};
@@ -105,7 +105,8 @@ async fn answer(connection: &Connection, coming: &Coming) {
         connection.0.under_way.fetch_sub(1, Ordering::Release);
         connection.0.drained.notify_one();
     };
-    let mut under_way = FuturesUnordered::new();
+    // The set wakes its task whenever it has polled all its futures, and tokio then wakes another worker. An idle one prevents that.
+    let mut under_way = FuturesUnordered::from_iter([Either::Left(pending())]);
     let mut unawaited = Unawaited(FuturesUnordered::new());
     let mut new = Vec::new();
     poll_fn(|context| {
@@ -117,7 +118,7 @@ async fn answer(connection: &Connection, coming: &Coming) {
             }
             let Later { asked, answer, memory } = later;
             let answer = AssertUnwindSafe(answer).catch_unwind();
-            under_way.push(async move {
+            under_way.push(Either::Right(async move {
                 let _request = memory;
                 match answer.await {
                     Ok(answer) => {
@@ -134,7 +135,7 @@ async fn answer(connection: &Connection, coming: &Coming) {
                         error!(peer = %connection.peer(), "a request handler panicked; no response was sent")
                     }
                 }
-            });
+            }));
         }
         while let Poll::Ready(Some(())) = under_way.poll_next_unpin(context) {
             one_less();
@@ -168,7 +169,7 @@ async fn write_queued(mut socket: impl AsyncWrite + Unpin, connection: &Connecti
                 .await;
                 if connection.is_shared() {
                     // Whoever else is ready to run may have a frame, too: many get one system call.
-                    quorate_base::env::yield_now().await;
+                    tokio::task::yield_now().await;
                 }
             }
             Next::Write => {
@@ -182,7 +183,7 @@ async fn write_queued(mut socket: impl AsyncWrite + Unpin, connection: &Connecti
                 }
                 if !connection.outbox().is_quiet() {
                     // Others fill it as fast as it is written; the reader shall have its turn.
-                    quorate_base::env::yield_now().await;
+                    tokio::task::yield_now().await;
                 }
             }
         }

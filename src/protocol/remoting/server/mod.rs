@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_base::env::shielded;
 use quorate_base::model::memory::Pool;
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::sync::watch;
@@ -193,7 +192,7 @@ impl Server {
                         }
                         let span = debug_span!("connection", peer = %connection.peer());
                         let member = Member::new(&connection);
-                        let task = shielded(Box::pin(run(accepted).instrument(span)));
+                        let task = Box::pin(run(accepted).instrument(span));
                         open.insert(connections.spawn(task).id(), (descriptor, connection, member));
                     }
                 }

@@ -1,7 +1,7 @@
 use std::sync::Mutex;
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::env::{Strand, aside, spawn};
+use quorate_base::env::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -577,66 +577,4 @@ async fn client_errors_name_the_address() {
         [0; 2].map(|_| refused.to_string())
     );
     assert!(client.oneway("no address", heartbeat(4), SOON).await.is_err());
-}
-
-/// Starts a job that blocks like a write to a hung disk, at a pull or at a request for the configuration.
-struct HungDisk(Mutex<Option<std::sync::mpsc::Receiver<()>>>);
-
-impl HungDisk {
-    fn block_after(&self, first: impl FnOnce() + Send + 'static) {
-        let released = self.0.lock().unwrap().take().unwrap();
-        Strand::default().spawn(aside(move || {
-            first();
-            // The test drops the sender.
-            let _ = released.recv();
-        }));
-    }
-}
-
-impl Service for HungDisk {
-    async fn call(&self, _: &Connection, request: Command) -> Answer {
-        match request.request_code() {
-            // As an entry does that is applied just before the disk hangs.
-            Some(RequestCode::PullMessage) => {
-                let (sender, receiver) = oneshot::channel();
-                self.block_after(move || drop(sender.send(found("message"))));
-                return Answer::later(async move { receiver.await.unwrap() });
-            }
-            Some(RequestCode::GetBrokerConfig) => self.block_after(|| ()),
-            _ => {}
-        }
-        Answer::Now(found("done"))
-    }
-
-    fn closed(&self, _: &Connection) {}
-}
-
-/// The job may run on any worker, so this takes several rounds.
-async fn assert_all_are_answered_while_the_disk_hangs(requests: &[Command]) {
-    for _ in 0..10 {
-        let server = Server::bind("127.0.0.1:0", ServerConfig::default()).await.unwrap();
-        let socket = TcpStream::connect(server.local_addr()).await.unwrap();
-        let ((release, released), (stop, stopped)) = (std::sync::mpsc::channel(), oneshot::channel::<()>());
-        let serving = spawn(server.serve(Arc::new(HungDisk(Mutex::new(Some(released)))), stopped));
-        let mut peer = Peer { socket, buf: BytesMut::new() };
-        let frames = Vec::from_iter(requests.iter().flat_map(|request| request.to_bytes()));
-        peer.socket.write_all(&frames).await.unwrap();
-        for _ in requests {
-            assert_eq!(peer.next().await.unwrap().code, 0);
-        }
-        drop((release, stop, peer));
-        serving.await.unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_connection_that_has_yielded_continues_while_the_disk_hangs() {
-    let requests =
-        [Command::request(RequestCode::GetBrokerConfig)].into_iter().chain((1..200).map(heartbeat));
-    assert_all_are_answered_while_the_disk_hangs(&Vec::from_iter(requests)).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_connection_that_a_job_has_woken_continues_while_the_disk_hangs() {
-    assert_all_are_answered_while_the_disk_hangs(&[pull(1)]).await;
 }

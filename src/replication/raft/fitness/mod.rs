@@ -49,7 +49,7 @@ const LEADER_MEMORY: Duration = Duration::from_secs(60);
 
 pub(crate) struct Fitness {
     context: Arc<Context>,
-    /// The runtime that serves clients, if Raft has its own.
+    /// The runtime that serves clients. A simulation has none apart from that of Raft.
     requests: Option<Handle>,
     /// The records of pending messages that the broker has yet to read, if they are many.
     loading: AtomicU64,

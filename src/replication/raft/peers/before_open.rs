@@ -1,7 +1,7 @@
 //! Contacts the other members on behalf of a store that is not open.
 
 use futures_util::future::join_all;
-use quorate_base::env::Strand;
+use quorate_base::env::EventLoop;
 
 use crate::raft::context::HELLO_TIMEOUT;
 use crate::raft::transport::wire::{self, HelloResponse};
@@ -16,7 +16,8 @@ pub(crate) async fn greet_members(
 ) -> (Connections, Vec<(Peer, HelloResponse)>) {
     let own = Replica { group: settings.group.clone(), id: settings.id, identity };
     let timing = Timing::new(settings.heartbeat(), settings.lease());
-    let connections = Connections::new(own, timing, sockets, Strand::default());
+    let (event_loop, _owner) = EventLoop::on_current_runtime();
+    let connections = Connections::new(own, timing, sockets, event_loop);
     let identity = wire::identity_to_bytes(identity);
     settings.locate().await;
     let requests =

@@ -61,11 +61,6 @@ impl Pace for CatchUp {
         self.context.upgrade()?.log.committed()
     }
 
-    fn gathering(&self) -> Duration {
-        let gather = self.context.upgrade().and_then(|context| context.shared.congestion.gather());
-        gather.map_or(Duration::ZERO, |gather| gather.limit)
-    }
-
     fn is_needed(&self, id: u64) -> bool {
         let Some(context) = self.context.upgrade() else { return true };
         let Some(raft) = context.raft() else { return true };

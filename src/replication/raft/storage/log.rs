@@ -246,12 +246,12 @@ impl Log {
         blocking(self.0.store.threads(), move || Ok(read(&entries))).await
     }
 
-    /// Runs `submit`, and has what it gives to the log written without a thread if that is little.
-    fn writing<T>(&self, submit: impl FnOnce() -> T) -> T {
+    /// Runs `submit`, and has what it gives to the log written without a thread if that is little. With `syncs`, it is also synced so.
+    fn writing<T>(&self, syncs: bool, submit: impl FnOnce() -> T) -> T {
         let deferred = self.0.entries.defer_write();
         let submitted = submit();
         if deferred.is_small() {
-            aside_at_once(move || deferred.write());
+            aside_at_once(move || if syncs { deferred.write_and_sync() } else { deferred.write() });
         }
         submitted
     }
@@ -382,7 +382,7 @@ impl RaftLogStorage<Types> for Log {
                     store.poison(format!("cannot save the commit index: {error}"));
                 }
             });
-            self.writing(|| self.0.entries.when_written(save));
+            self.writing(false, || self.0.entries.when_written(save));
         }
         Ok(())
     }
@@ -408,7 +408,10 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let mut has_membership = false;
-        self.writing(|| {
+        let mut entries = entries.into_iter().peekable();
+        // Only a follower syncs on its event loop. A leader's loop must apply what the followers commit, even if its own sync stalls.
+        let is_received = entries.peek().is_some_and(|entry| matches!(entry.payload, Payload::Stored(_)));
+        self.writing(is_received, || {
             let mut first_index = u64::MAX;
             for entry in entries {
                 first_index = first_index.min(entry.log_id.index());

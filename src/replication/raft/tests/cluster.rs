@@ -83,8 +83,6 @@ pub(super) struct Cluster {
     pub(super) preferred: Vec<u64>,
     /// Whether the stores delete nothing until their hold is set, as in a broker.
     pub(super) holds_log: bool,
-    /// Where the replicas run, if not on the runtime that starts them.
-    pub(super) raft_runtime: Option<tokio::runtime::Handle>,
     nodes: Mutex<Vec<Option<Arc<Node>>>>,
     /// What time each replica has, over its restarts.
     pub(super) clocks: Vec<Clock>,
@@ -144,7 +142,6 @@ impl Cluster {
             listed: 0..shape.nodes,
             preferred: Vec::new(),
             holds_log: false,
-            raft_runtime: None,
             nodes: Mutex::new((0..shape.nodes).map(|_| None).collect()),
             clocks: vec![Clock::system(); shape.nodes],
             cut: watch::Sender::default(),
@@ -227,20 +224,17 @@ impl Cluster {
             }
         });
         let listener = if self.holds_log { listener.holding_log() } else { listener };
-        let replication = Replication::start_replica(
-            Start {
-                store: self.store_config(id),
-                listener,
-                metadata: Arc::clone(&metadata),
-                settings,
-                limits,
-                disk,
-                clock: self.clocks[id].clone(),
-                sockets: Sockets::Tcp,
-                links: Links(Some(self.cut.subscribe())),
-            },
-            self.raft_runtime.as_ref(),
-        )
+        let replication = Replication::start_replica(Start {
+            store: self.store_config(id),
+            listener,
+            metadata: Arc::clone(&metadata),
+            settings,
+            limits,
+            disk,
+            clock: self.clocks[id].clone(),
+            sockets: Sockets::Tcp,
+            links: Links(Some(self.cut.subscribe())),
+        })
         .await?;
         self.lock()[id] = Some(Arc::new(Node { id, replication, metadata, faults, failure }));
         Ok(())

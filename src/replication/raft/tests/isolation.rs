@@ -9,27 +9,26 @@ use super::cluster::{Cluster, Shape, eventually};
 
 const WORKERS: usize = 2;
 
-/// A group whose replicas have two runtimes each, as in a broker process.
+/// A group whose replicas have a runtime each for their requests.
 struct Processes {
     cluster: Arc<Cluster>,
     requests: Vec<Runtime>,
-    raft: Runtime,
+    test: Runtime,
 }
 
 impl Processes {
     fn start(shape: Shape) -> Self {
         let runtime = || Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build().unwrap();
-        let (mut cluster, requests, raft) =
+        let (cluster, requests, test) =
             (Cluster::new(shape), Vec::from_iter((0..3).map(|_| runtime())), runtime());
-        cluster.raft_runtime = Some(raft.handle().clone());
         for (id, runtime) in requests.iter().enumerate() {
             runtime.block_on(cluster.start_node(id));
         }
-        raft.block_on(async {
+        test.block_on(async {
             cluster.send_surely("T", "first").await;
             cluster.settled().await;
         });
-        Self { cluster: Arc::new(cluster), requests, raft }
+        Self { cluster: Arc::new(cluster), requests, test }
     }
 
     /// Occupies every worker of a replica until the result is dropped.
@@ -44,7 +43,7 @@ impl Processes {
     }
 
     fn stop(self) {
-        self.raft.block_on(Arc::into_inner(self.cluster).unwrap().stop());
+        self.test.block_on(Arc::into_inner(self.cluster).unwrap().stop());
     }
 }
 
@@ -52,10 +51,10 @@ impl Processes {
 fn blocked_workers_cause_no_election_and_no_loss_of_the_lease() {
     let group = Processes::start(Shape { election_ms: (1000, 2000), ..Shape::default() });
     let cluster = &group.cluster;
-    let (leader, term) = group.raft.block_on(cluster.leader());
+    let (leader, term) = group.test.block_on(cluster.leader());
     // No replica is fitter than another, however long this lasts.
     let blocked = [0, 1, 2].map(|id| group.block(id));
-    group.raft.block_on(async {
+    group.test.block_on(async {
         tokio::time::sleep(Duration::from_millis(2 * cluster.shape.election_ms.1)).await;
         cluster.node(leader).send("T", "meanwhile").await.unwrap();
         eventually("the lease", || cluster.node(leader).replication.holds_lease().then_some(())).await;
@@ -68,13 +67,13 @@ fn blocked_workers_cause_no_election_and_no_loss_of_the_lease() {
 #[test]
 fn a_leader_whose_workers_stay_blocked_is_replaced() {
     let group = Processes::start(Shape::default());
-    let (leader, _) = group.raft.block_on(group.cluster.leader());
+    let (leader, _) = group.test.block_on(group.cluster.leader());
     let blocked = group.block(leader);
-    group.raft.block_on(group.cluster.leader_but(leader));
+    group.test.block_on(group.cluster.leader_but(leader));
     let stuck = group.cluster.node(leader);
     let is_named =
         || stuck.replication.unfit().filter(|unfit| unfit.reason.contains("all threads that serve clients"));
-    group.raft.block_on(eventually("the cause", is_named));
+    group.test.block_on(eventually("the cause", is_named));
     drop((blocked, stuck));
     group.stop();
 }

@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_base::env::{Joined, Strand, lock};
+use quorate_base::env::{EventLoop, lock};
 use quorate_protocol::net;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -57,7 +57,7 @@ pub(crate) struct Channel {
 #[derive(Debug)]
 struct Endpoint {
     sockets: Sockets,
-    strand: Strand,
+    event_loop: EventLoop,
     address: String,
     origin: Uri,
     connect_timeout: Duration,
@@ -74,19 +74,19 @@ struct Current {
     replaced_at: Option<Instant>,
 }
 
-type Connection = Shared<Joined<Result<SendRequest<Body>, ConnectError>>>;
+type Connection = Shared<BoxFuture<'static, Result<SendRequest<Body>, ConnectError>>>;
 
 impl Channel {
     pub(crate) fn new(
         sockets: &Sockets,
-        strand: &Strand,
+        event_loop: &EventLoop,
         address: &str,
         connect_timeout: Duration,
         round_trip: RoundTrip,
     ) -> Result<Self, String> {
         let endpoint = Endpoint {
             sockets: sockets.clone(),
-            strand: strand.clone(),
+            event_loop: event_loop.clone(),
             address: address.to_owned(),
             origin: origin(address)?,
             connect_timeout,
@@ -115,11 +115,13 @@ impl Channel {
     fn connection(&self) -> Connection {
         let mut current = lock(&self.current);
         current.connection.take_if(|known| match known.clone().now_or_never() {
-            Some(Ok(Ok(sender))) => sender.is_closed(),
+            Some(Ok(sender)) => sender.is_closed(),
             attempt => attempt.is_some(),
         });
-        let connect =
-            || self.endpoint.strand.spawn(Arc::clone(&self.endpoint).connect(self.carries_data)).shared();
+        let connect = || {
+            let task = self.endpoint.event_loop.spawn(Arc::clone(&self.endpoint).connect(self.carries_data));
+            task.map(|joined| joined.map_err(io::Error::other)?).boxed().shared()
+        };
         current.connection.get_or_insert_with(connect).clone()
     }
 
@@ -127,7 +129,7 @@ impl Channel {
         let mut uri = self.endpoint.origin.clone().into_parts();
         uri.path_and_query = request.uri().path_and_query().cloned();
         *request.uri_mut() = Uri::from_parts(uri)?;
-        let mut sender = self.connection().await??;
+        let mut sender = self.connection().await?;
         let response = sender.send_request(request).await?.map(Body::new);
         if is_from_wrong_server(&response) {
             self.reached_wrong_server();
@@ -157,8 +159,10 @@ impl Endpoint {
         let limit = factor * self.connect_timeout + self.round_trip.allowance();
         let socket = self.sockets.connect(&self.address, limit).await?;
         self.attempts.store(0, Ordering::Relaxed);
-        let tasks =
-            Tasks { strand: self.strand.clone(), closed: carries_data.then(|| self.closed.subscribe()) };
+        let tasks = Tasks {
+            event_loop: self.event_loop.clone(),
+            closed: carries_data.then(|| self.closed.subscribe()),
+        };
         let mut builder = Builder::new(tasks);
         builder
             .timer(TokioTimer::new())
@@ -171,7 +175,7 @@ impl Endpoint {
         let (sender, connection) = builder.handshake(TokioIo::new(socket)).await.map_err(io::Error::other)?;
         let closed = self.closed.clone();
         // The calls report why the connection has closed.
-        self.strand.spawn(connection.map(move |_| closed.send_if_modified(|()| !carries_data)));
+        self.event_loop.spawn(connection.map(move |_| closed.send_if_modified(|()| !carries_data)));
         Ok(sender)
     }
 }
@@ -179,14 +183,14 @@ impl Endpoint {
 /// Runs the tasks of one connection, until `closed` changes.
 #[derive(Clone)]
 struct Tasks {
-    strand: Strand,
+    event_loop: EventLoop,
     closed: Option<watch::Receiver<()>>,
 }
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
     fn execute(&self, task: F) {
-        let Some(mut closed) = self.closed.clone() else { return drop(self.strand.spawn(task)) };
-        self.strand.spawn(async move {
+        let Some(mut closed) = self.closed.clone() else { return drop(self.event_loop.spawn(task)) };
+        self.event_loop.spawn(async move {
             tokio::select! {
                 biased;
                 () = task => {}

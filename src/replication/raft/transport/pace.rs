@@ -32,9 +32,6 @@ pub(crate) trait Pace: Send + Sync {
     fn is_needed(&self, id: u64) -> bool;
 
     fn committed(&self) -> Option<LogId>;
-
-    /// Returns how long the proposer may gather sends for its next entry. Zero unless the group is congested.
-    fn gathering(&self) -> Duration;
 }
 
 /// Delays nothing until it is set. Clones share the setting.
@@ -48,10 +45,6 @@ impl Pacing {
 
     pub(super) fn committed(&self) -> Option<LogId> {
         self.0.get()?.committed()
-    }
-
-    pub(super) fn gathering(&self) -> Duration {
-        self.0.get().map_or(Duration::ZERO, |pace| pace.gathering())
     }
 
     /// Delays the committed entries among the requests to follower `id`.
@@ -145,10 +138,6 @@ mod tests {
 
         fn committed(&self) -> Option<LogId> {
             None
-        }
-
-        fn gathering(&self) -> Duration {
-            Duration::ZERO
         }
     }
 

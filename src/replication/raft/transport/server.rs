@@ -19,11 +19,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest};
-use quorate_base::env::{Joined, Spool, Strand, aside, lock};
+use quorate_base::env::{EventLoop, Spool, aside, lock};
 use quorate_protocol::net;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::warn;
@@ -62,6 +63,11 @@ pub(crate) trait Local: Send + Sync + 'static {
 
     /// Returns the lease that this replica has granted to leaders.
     fn lease_grant(&self) -> &LeaseGrant;
+
+    /// Returns whether consumers wait for messages at this replica.
+    fn has_readers(&self) -> bool {
+        true
+    }
 
     /// Rejects a sender that protected mode does not trust.
     fn check_origin<'a>(
@@ -126,21 +132,21 @@ pub(crate) fn serve(
     listener: Listener,
     replica: Replica,
     local: Arc<dyn Local>,
-    strand: &Strand,
+    event_loop: &EventLoop,
     stop: watch::Receiver<bool>,
-) -> Joined<()> {
+) -> JoinHandle<()> {
     let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
     let service =
         Service { replica, local, snapshots, rejections: Rejections::default(), stop: stop.clone() };
     match listener {
-        Listener::Tcp(listener) => serve_service(accepted(listener), service, strand, stop),
+        Listener::Tcp(listener) => serve_service(accepted(listener), service, event_loop, stop),
         Listener::Authenticated(listener, auth) => {
             let admitted = auth.incoming(listener, Port::Raft, HANDSHAKE_TIMEOUT);
-            serve_service(admitted.map(Ok), service, strand, stop)
+            serve_service(admitted.map(Ok), service, event_loop, stop)
         }
         #[cfg(test)]
         Listener::Simulated(incoming) => {
-            serve_service(incoming.map(|pipe| Ok((pipe?, ()))), service, strand, stop)
+            serve_service(incoming.map(|pipe| Ok((pipe?, ()))), service, event_loop, stop)
         }
     }
 }
@@ -148,9 +154,9 @@ pub(crate) fn serve(
 pub(crate) fn serve_service<S, I>(
     incoming: impl Stream<Item = io::Result<(I, impl Copy + Send + Sync + 'static)>> + Send + 'static,
     service: S,
-    strand: &Strand,
+    event_loop: &EventLoop,
     stop: watch::Receiver<bool>,
-) -> Joined<()>
+) -> JoinHandle<()>
 where
     S: wire::raft_server::Raft,
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -158,8 +164,8 @@ where
     let service = RaftServer::new(service)
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let connections = strand.clone();
-    strand.spawn(async move {
+    let connections = event_loop.clone();
+    event_loop.spawn(async move {
         // Each connection holds a receiver.
         let open = watch::Sender::new(());
         let accept = incoming.take_until(stopped(stop.clone())).for_each(|socket| {
@@ -182,7 +188,7 @@ where
 async fn serve_connection<S, I>(
     (socket, origin): (I, impl Copy + Send + Sync + 'static),
     service: RaftServer<S>,
-    strand: Strand,
+    event_loop: EventLoop,
     stop: watch::Receiver<bool>,
 ) where
     S: wire::raft_server::Raft,
@@ -196,7 +202,7 @@ async fn serve_connection<S, I>(
         request.extensions_mut().insert(is_trusted.clone());
         service.call(request)
     });
-    let connection = http2::Builder::new(strand)
+    let connection = http2::Builder::new(event_loop)
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -386,7 +392,12 @@ impl wire::raft_server::Raft for Service {
             Ok(request)
         });
         let submit = move |entries: Entries| -> Results { Box::pin(raft.stream_append(entries)) };
-        let grant = move |response| wire::AppendResponse { lease_ms: wire::millis(lease), ..response };
+        let (local, lease_ms) = (Arc::clone(&self.local), wire::millis(lease));
+        let grant = move |response| wire::AppendResponse {
+            lease_ms,
+            has_no_readers: !local.has_readers(),
+            ..response
+        };
         Ok(Response::new(Box::pin(answers(requests, submit, self.stop.clone()).map_ok(grant))))
     }
 

@@ -233,7 +233,7 @@ impl From<AppendResult<Types>> for AppendResponse {
             Err(AppendError::Conflict { log_id: at, .. }) => append_response::Result::Conflict(at.into()),
             Err(AppendError::HigherVote(vote)) => append_response::Result::HigherVote(vote.into()),
         };
-        Self { result: Some(result), lease_ms: 0 }
+        Self { result: Some(result), ..Self::default() }
     }
 }
 

@@ -41,7 +41,7 @@ impl openraft::RaftTypeConfig for Types {
     type MembershipEdit = openraft::ChangeMembers<u64, Member>;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = runtime::StrandRuntime;
+    type AsyncRuntime = runtime::LoopRuntime;
     type Responder<T>
         = openraft::impls::OneshotResponder<Self, T>
     where

@@ -1,19 +1,20 @@
-//! openraft's runtime: tokio, with new tasks in the strand of the task that spawns them.
+//! openraft's runtime: tokio, with new tasks on the event loop of the task that spawns them.
 
 use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
-use quorate_base::env::{JoinError, Joined, Strand};
+use quorate_base::env::EventLoop;
+use tokio::task::{JoinError, JoinHandle};
 
 use super::watch::LightWatch;
 
 #[derive(Debug)]
-pub(crate) struct StrandRuntime(TokioRuntime);
+pub(crate) struct LoopRuntime(TokioRuntime);
 
-impl AsyncRuntime for StrandRuntime {
+impl AsyncRuntime for LoopRuntime {
     type JoinError = JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = Joined<T>;
+    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
@@ -24,16 +25,16 @@ impl AsyncRuntime for StrandRuntime {
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
-    fn spawn<T>(future: T) -> Joined<T::Output>
+    fn spawn<T>(future: T) -> JoinHandle<T::Output>
     where
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Strand::current_or_new().spawn(future)
+        EventLoop::spawn_here(future)
     }
 
     fn is_panic(error: &JoinError) -> bool {
-        *error == JoinError::Panicked
+        error.is_panic()
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -22,6 +22,8 @@ pub type Flushed = Box<dyn FnOnce(std::result::Result<(), String>) + Send>;
 const TURN_JOBS: usize = 1024;
 /// How long a full disk is left alone before the next try.
 const FULL_WAIT: Duration = Duration::from_millis(100);
+/// After a larger write, the next entries should be received during the sync.
+const INLINE_SYNC_BYTES_MAX: usize = 32 << 10;
 
 /// What the writer does, in order.
 pub(crate) enum Job {
@@ -34,7 +36,7 @@ pub(crate) enum Job {
 
 pub(crate) struct EntryWriter {
     jobs: Arc<Queue<Job>>,
-    syncs: Arc<Queue<Flushed>>,
+    syncs: Arc<Syncs>,
     /// Nobody waits for space on the disk any more.
     hurries: Arc<AtomicBool>,
     /// Held by whoever writes.
@@ -47,6 +49,13 @@ impl std::fmt::Debug for EntryWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EntryWriter").finish_non_exhaustive()
     }
+}
+
+/// Those who wait for a sync.
+struct Syncs {
+    queue: Queue<Flushed>,
+    /// Held during a sync and its reports, which keeps them in order.
+    running: Mutex<InlineWrites>,
 }
 
 /// What waits for a thread.
@@ -64,11 +73,12 @@ struct Waiting<T> {
 
 impl EntryWriter {
     pub(crate) fn start(store: &Arc<Store>, sync: bool) -> Result<Self> {
-        let (jobs, syncs) = (Arc::new(Queue::new()), Arc::new(Queue::new()));
+        let jobs = Arc::new(Queue::new());
+        let syncs = Arc::new(Syncs { queue: Queue::new(), running: Mutex::default() });
         let hurries = Arc::new(AtomicBool::new(false));
         let syncer = if sync {
             let (synced, waiting) = (Arc::clone(store), Arc::clone(&syncs));
-            Some(spawn("log-syncer", store, &syncs.arrived, move || sync_turn(&synced, &waiting))?)
+            Some(spawn("log-syncer", store, &syncs.queue.arrived, move || waiting.turn(&synced))?)
         } else {
             None
         };
@@ -87,8 +97,12 @@ impl EntryWriter {
     }
 
     pub(crate) fn defer(&self) -> DeferredWrite {
-        lock(&self.jobs.waiting).deferred += 1;
-        DeferredWrite { jobs: Arc::clone(&self.jobs), end: Arc::clone(&self.end) }
+        self.jobs.defer();
+        DeferredWrite {
+            jobs: Arc::clone(&self.jobs),
+            syncs: Arc::clone(&self.syncs),
+            end: Arc::clone(&self.end),
+        }
     }
 
     /// Puts a job behind those before. One that comes after [`EntryWriter::stop`] is told so.
@@ -116,7 +130,7 @@ impl EntryWriter {
         };
         self.jobs.close();
         join(&self.writer);
-        self.syncs.close();
+        self.syncs.queue.close();
         join(&self.syncer);
     }
 }
@@ -130,6 +144,7 @@ impl Drop for EntryWriter {
 /// Keeps new jobs from waking `log-writer`, so that its holder can do them. Dropping it leaves the rest to that thread.
 pub struct DeferredWrite {
     jobs: Arc<Queue<Job>>,
+    syncs: Arc<Syncs>,
     end: Arc<Mutex<Writer>>,
 }
 
@@ -141,22 +156,34 @@ impl DeferredWrite {
 
     /// Does the pending jobs if they are small, and the disk is fast and has space. Blocks on the disk, but never for a sync.
     pub fn write(self) {
-        if let Ok(mut end) = self.end.try_lock() {
-            let store = Arc::clone(&end.store);
-            poison_on_panic(&store, || end.write_inline());
+        self.write_inline();
+    }
+
+    /// Like [`Self::write`], and then syncs a small write, unless another sync is running or the last one was slow.
+    pub fn write_and_sync(self) {
+        let syncs = Arc::clone(&self.syncs);
+        syncs.queue.defer();
+        let written = self.write_inline();
+        // `log-writer` can continue during the sync.
+        drop(self);
+        if let Some((store, ..=INLINE_SYNC_BYTES_MAX)) = written {
+            poison_on_panic(&store, || syncs.sync_inline(&store));
         }
+        syncs.queue.resume();
+    }
+
+    /// Returns the store, and the number of bytes written.
+    fn write_inline(&self) -> Option<(Arc<Store>, usize)> {
+        let mut end = self.end.try_lock().ok()?;
+        let store = Arc::clone(&end.store);
+        let bytes = poison_on_panic(&store, || end.write_inline())??;
+        Some((store, bytes))
     }
 }
 
 impl Drop for DeferredWrite {
     fn drop(&mut self) {
-        let mut waiting = lock(&self.jobs.waiting);
-        waiting.deferred -= 1;
-        let has_rest = waiting.deferred == 0 && !waiting.items.is_empty();
-        drop(waiting);
-        if has_rest {
-            self.jobs.arrived.ring();
-        }
+        self.jobs.resume();
     }
 }
 
@@ -205,6 +232,21 @@ impl<T> Queue<T> {
         Ok(())
     }
 
+    fn defer(&self) {
+        lock(&self.waiting).deferred += 1;
+    }
+
+    /// Ends a deferral, and leaves the remaining items to the thread.
+    fn resume(&self) {
+        let mut waiting = lock(&self.waiting);
+        waiting.deferred -= 1;
+        let has_rest = waiting.deferred == 0 && !waiting.items.is_empty();
+        drop(waiting);
+        if has_rest {
+            self.arrived.ring();
+        }
+    }
+
     fn close(&self) {
         lock(&self.waiting).closed = true;
         self.arrived.ring();
@@ -242,7 +284,7 @@ fn poison_on_panic<T>(store: &Store, work: impl FnOnce() -> T) -> Option<T> {
 struct Writer {
     store: Arc<Store>,
     jobs: Arc<Queue<Job>>,
-    syncs: Option<Arc<Queue<Flushed>>>,
+    syncs: Option<Arc<Syncs>>,
     hurries: Arc<AtomicBool>,
     /// Why nothing is written any more.
     failure: Option<String>,
@@ -263,20 +305,21 @@ impl Writer {
         }
     }
 
-    fn write_inline(&mut self) {
+    /// Returns the number of bytes written, or `None` if the jobs are left to the thread.
+    fn write_inline(&mut self) -> Option<usize> {
         let clock = self.store.files.clock.clone();
         if self.failure.is_some()
             || self.stale_until > 0
             || self.inline.are_slow(&clock)
             || self.store.is_out_of_space()
         {
-            return;
+            return None;
         }
         let started = clock.instant();
         let mut jobs = {
             let mut waiting = lock(&self.jobs.waiting);
             if !are_small(&waiting.items) {
-                return;
+                return None;
             }
             std::mem::take(&mut waiting.items)
         };
@@ -284,16 +327,19 @@ impl Writer {
             Job::Write { position, bytes, .. } => Some((*position, bytes.clone())),
             _ => None,
         });
-        match self.write_once(&run.collect::<Vec<_>>()) {
+        let run = Vec::from_iter(run);
+        match self.write_once(&run) {
             Ok(()) => jobs.retain(|job| !matches!(job, Job::Write { .. })),
             // Only the thread waits for space.
             Err(error) if error.is_shortage() => {
-                return drop(lock(&self.jobs.waiting).items.splice(..0, jobs));
+                lock(&self.jobs.waiting).items.splice(..0, jobs);
+                return None;
             }
             Err(error) => self.fail(&error),
         }
         self.carry_out_or_fail(jobs);
         self.inline.record(&clock, started);
+        Some(run.iter().map(|(_, bytes)| bytes.len()).sum())
     }
 
     fn carry_out_or_fail(&mut self, jobs: Vec<Job>) {
@@ -420,7 +466,7 @@ impl Writer {
             Job::Written(tell) => tell(Ok(())),
             Job::Flushed(tell) => match &self.syncs {
                 Some(syncs) => {
-                    if let Err(tell) = syncs.put(tell) {
+                    if let Err(tell) = syncs.queue.put(tell) {
                         tell(Err("the sync thread has exited".into()));
                     }
                 }
@@ -450,14 +496,34 @@ impl Writer {
     }
 }
 
-/// Syncs what was written until those who wait asked for it.
-fn sync_turn(store: &Store, syncs: &Queue<Flushed>) -> Turn {
-    loop {
-        let waiting = match syncs.take(usize::MAX) {
-            Ok(waiting) => waiting,
-            Err(turn) => return turn,
-        };
+impl Syncs {
+    /// Syncs until nobody waits.
+    fn turn(&self, store: &Store) -> Turn {
+        loop {
+            let _running = lock(&self.running);
+            if let Err(turn) = self.sync(store) {
+                return turn;
+            }
+        }
+    }
+
+    fn sync_inline(&self, store: &Store) {
+        let clock = &store.files.clock;
+        if let Ok(mut inline) = self.running.try_lock()
+            && !inline.are_slow(clock)
+        {
+            let started = clock.instant();
+            if self.sync(store).is_ok() {
+                inline.record(clock, started);
+            }
+        }
+    }
+
+    /// Syncs for those who wait. If nobody does, returns what the thread does next.
+    fn sync(&self, store: &Store) -> std::result::Result<(), Turn> {
+        let waiting = self.queue.take(usize::MAX)?;
         let flushed = store.flush_log().map(|_| ()).map_err(|error| error.to_string());
         waiting.into_iter().for_each(|tell| tell(flushed.clone()));
+        Ok(())
     }
 }

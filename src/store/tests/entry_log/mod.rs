@@ -1021,6 +1021,26 @@ fn a_deferred_write_that_cannot_be_done_at_once_is_left_to_the_thread() {
 }
 
 #[test]
+fn a_small_deferred_write_is_reported_only_with_the_result_of_its_sync() {
+    let fixture = Fixture::new();
+    let open = fixture.open();
+    let write_and_sync = |index, body: &str| {
+        let (deferred, (done, is_done)) = (open.log.defer_write(), mpsc::channel());
+        open.put(index, 1, &[body]);
+        open.log.when_flushed(Box::new(move |result| done.send(result).unwrap()));
+        deferred.write_and_sync();
+        is_done.recv().unwrap()
+    };
+    for (index, body) in (0..).zip(["first", &"needs the next segment".repeat(165), "small"]) {
+        write_and_sync(index, body).unwrap();
+        assert_eq!(open.store.log().flushed(), open.log.end());
+    }
+    fixture.faults.sync_fails.store(true, Ordering::Relaxed);
+    write_and_sync(3, "lost").unwrap_err();
+    assert!(open.store.failure().is_some());
+}
+
+#[test]
 fn a_deferred_write_that_fails_fails_the_store_and_its_flush() {
     let fixture = Fixture::new();
     let open = fixture.open();

@@ -303,7 +303,7 @@ impl<S: Service> Reader<'_, S> {
                 return end;
             }
             if steps % STEPS_MAX == 0 {
-                quorate_base::env::yield_now().await;
+                tokio::task::yield_now().await;
             }
         }
         unreachable!("nobody sends so much")

@@ -247,7 +247,7 @@ impl World {
             sockets: Sockets::Simulated(self.net.host(id)),
             links: Default::default(),
         };
-        let started = Replication::start_replica(start, None).await;
+        let started = Replication::start_replica(start).await;
         let replication = started.map_err(|error| (error, Arc::clone(&faults)))?;
         let node = Arc::new(Node { id, replication, metadata, faults, failure });
         if !self.is_former(id) {
@@ -352,7 +352,7 @@ impl World {
     pub(super) async fn starve(&self, id: usize, time: Duration) {
         let Some(process) = self.lock()[id].process.clone() else { return };
         let pause = |is_paused| {
-            process.node.group().strand.pause(is_paused);
+            process.node.group().runtimes.event_loop.pause(is_paused);
             process.threads.pause(is_paused);
         };
         pause(true);

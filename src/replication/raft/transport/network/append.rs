@@ -1,6 +1,7 @@
 //! The leader's side of the Append streams, for entries and for heartbeats.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
@@ -117,6 +118,7 @@ where
     }
 
     fn read(&self, answer: wire::AppendResponse) -> Result<AppendResult<Types>, String> {
+        self.peer.has_no_readers.store(answer.has_no_readers, Ordering::Relaxed);
         let granted = Duration::from_millis(answer.lease_ms);
         let result = wire::append_result(answer).map_err(|reason| reason.to_string())?;
         let mut ack = self.window.answered(&result)?;

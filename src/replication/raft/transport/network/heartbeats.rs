@@ -11,7 +11,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::network::RPCTypes;
 use openraft::raft::{AppendEntriesRequest, AppendError};
-use quorate_base::env::Strand;
+use quorate_base::env::EventLoop;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -38,7 +38,7 @@ impl Open {
         let (arrived, responses) = mpsc::unbounded_channel::<Appended>();
         let input = stream::poll_fn(move |context| queued.poll_recv(context));
         let mut output = append(Arc::clone(&peer), Lane::Beat, patience, input).boxed();
-        Strand::current_or_new().spawn(async move {
+        EventLoop::spawn_here(async move {
             loop {
                 let response = tokio::select! {
                     biased;

@@ -7,10 +7,9 @@
 //! answers pings but no requests by [`Timing::patience`].
 
 mod append;
-mod commits;
+mod deferral;
 mod heartbeats;
 mod peer;
-mod spare;
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -33,7 +32,7 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
-use quorate_base::env::{Clock, Strand, lock};
+use quorate_base::env::{Clock, EventLoop, lock};
 use quorate_protocol::net;
 use quorate_store::Store;
 use tokio::sync::{oneshot, watch};
@@ -41,10 +40,9 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use self::append::{Appended, append};
-use self::commits::WithoutRedundantCommits;
+use self::deferral::Deferral;
 use self::heartbeats::Heartbeats;
 use self::peer::{Acks, Lane, Peer, client, describe};
-use self::spare::Spare;
 use super::channel::Channel;
 use super::lease::{LeaseAck, LeaseRequest};
 use super::links::Links;
@@ -150,7 +148,7 @@ pub(crate) struct Connections {
     sockets: Sockets,
     links: Links,
     /// Runs the connections.
-    strand: Strand,
+    event_loop: EventLoop,
 }
 
 /// Reads a part of the replica's state.
@@ -167,7 +165,7 @@ impl<T> fmt::Debug for Query<T> {
 type Addresses = Vec<(Arc<Peer>, Instant)>;
 
 impl Connections {
-    pub(crate) fn new(replica: Replica, timing: Timing, sockets: Sockets, strand: Strand) -> Self {
+    pub(crate) fn new(replica: Replica, timing: Timing, sockets: Sockets, event_loop: EventLoop) -> Self {
         let (round_trips, pre_votes, is_closed, clock) = Default::default();
         let (peers, relocated, acks, withholds_snapshots, store, pacing, links) = Default::default();
         Self {
@@ -188,7 +186,7 @@ impl Connections {
             pacing,
             links,
             sockets,
-            strand,
+            event_loop,
         }
     }
 
@@ -302,7 +300,7 @@ impl Connections {
     /// Returns whether a new connection to a replica fails outright. Packet loss and pauses cause a timeout instead.
     /// A failure of DNS or of this host says nothing about the replica.
     pub(crate) async fn refuses(&self, to: u64, address: &str, limit: Duration) -> bool {
-        let channel = Channel::new(&self.sockets, &self.strand, address, 2 * limit, self.round_trip(to));
+        let channel = Channel::new(&self.sockets, &self.event_loop, address, 2 * limit, self.round_trip(to));
         let Ok(channel) = channel else { return false };
         let (mut client, target) = (client(channel), self.replica.target(to));
         let hello = client.hello(wire::HelloRequest { target: Some(target.clone()) });
@@ -352,7 +350,7 @@ impl Connections {
         }
         let target = self.replica.target(id);
         let channel =
-            Channel::new(&self.sockets, &self.strand, address, self.timing.connect, self.round_trip(id));
+            Channel::new(&self.sockets, &self.event_loop, address, self.timing.connect, self.round_trip(id));
         let lease = LeaseRequest { length: self.timing.lease, clock: self.clock.clone() };
         let (links, acks) = (self.links.clone(), self.acks.clone());
         let mut peer = Peer::new(channel, target, address, lease, links, acks, self.round_trip(id));
@@ -527,12 +525,12 @@ impl NetStreamAppend<Types> for Network {
         let answers: BoxStream<'s, Appended> = match &mut self.heartbeats {
             Some(heartbeats) => heartbeats.send(peer, patience, option.hard_ttl() / 2, input),
             None => {
-                let (pacing, mut spare) = (&self.connections.pacing, Spare::default());
-                let (paced, proposer) = (pacing.apply(peer.target.to, input), pacing.clone());
-                let input = spare.batch(WithoutRedundantCommits::new(paced, move || proposer.gathering()));
+                let (pacing, mut deferral) = (&self.connections.pacing, Deferral::default());
+                let paced = pacing.apply(peer.target.to, input);
+                let input = deferral.apply(paced, Arc::clone(&peer.has_no_readers));
                 Box::pin(append(peer, Lane::Entries, patience, input).inspect(move |response| {
                     if let Ok(Ok(accepted)) = response {
-                        spare.record(*accepted, pacing.committed());
+                        deferral.record(*accepted, pacing.committed());
                     }
                 }))
             }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use openraft::errors::{Timeout, Unreachable};
@@ -39,6 +40,8 @@ pub(super) struct Peer {
     pub(super) links: Links,
     pub(super) round_trip: RoundTrip,
     pub(super) witness: Arc<Witness>,
+    /// From its last response to entries or a heartbeat.
+    pub(super) has_no_readers: Arc<AtomicBool>,
     acks: Acks,
 }
 
@@ -68,6 +71,7 @@ impl Peer {
             links,
             round_trip,
             witness: Arc::default(),
+            has_no_readers: Arc::default(),
             acks,
         }
     }

@@ -7,11 +7,11 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_base::env::Joined;
 use quorate_base::model::PhysicalOffset;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tonic::{Request, Streaming};
 
 use super::*;
@@ -159,7 +159,7 @@ struct Running {
     callers: mpsc::UnboundedReceiver<SocketAddr>,
     snapshot: mpsc::UnboundedReceiver<Vec<usize>>,
     stop: watch::Sender<bool>,
-    task: Joined<()>,
+    task: JoinHandle<()>,
 }
 
 impl Running {
@@ -175,7 +175,7 @@ impl Running {
         let (snapshot, snapshot_rx) = mpsc::unbounded_channel();
         let (stop, stopped) = watch::channel(false);
         let fake = Fake { manner, replica: replica(2), requests: requests.clone(), callers, snapshot };
-        let task = serve_service(accepted(listener), fake, &Strand::default(), stopped);
+        let task = serve_service(accepted(listener), fake, &EventLoop::on_current_runtime().0, stopped);
         Self { address, requests, callers: callers_rx, snapshot: snapshot_rx, stop, task }
     }
 
@@ -199,7 +199,7 @@ fn replica(id: u64) -> Replica {
 
 fn connections() -> Connections {
     let timing = Timing { connect: Duration::from_millis(200), patience: PATIENCE, lease: SOON };
-    Connections::new(replica(1), timing, Sockets::Tcp, Strand::default())
+    Connections::new(replica(1), timing, Sockets::Tcp, EventLoop::on_current_runtime().0)
 }
 
 fn leader() -> Vote {
@@ -241,85 +241,6 @@ async fn the_end_of_the_requests_is_the_end_of_the_answers() {
         let accepted: Vec<_> = answers.into_iter().map(|answer| answer.unwrap().unwrap()).collect();
         assert_eq!(accepted, (1..=5).map(|index| Some(log_id(1, index))).collect::<Vec<_>>());
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_commit_index_waits_briefly_for_an_entry_only_after_one_has_followed_closely() {
-    let commit = |index| {
-        let id = Some(log_id(1, index));
-        AppendEntriesRequest { prev_log_id: id, leader_commit: id, ..beat() }
-    };
-    // When each request is ready, in milliseconds after the previous one, and when it is sent.
-    let script = [
-        (0, commit(1), Some(0)),
-        (1, request(2, 10), Some(1)),
-        (1, commit(2), None),
-        (1, request(3, 10), Some(3)),
-        (1, commit(3), Some(7)),
-        (50, request(4, 10), Some(54)),
-        (1, commit(4), Some(55)),
-        (1, request(5, 10), Some(56)),
-        (1, commit(5), Some(57)),
-    ];
-    let expected: Vec<_> =
-        script.iter().filter_map(|(_, request, sent)| Some((request.prev_log_id, (*sent)?))).collect();
-    let requests = stream::iter(script).then(|(wait, request, _)| async move {
-        tokio::time::sleep(Duration::from_millis(wait)).await;
-        request
-    });
-    let start = Instant::now();
-    let sent = WithoutRedundantCommits::new(requests.boxed(), || Duration::ZERO)
-        .map(|request| (request.prev_log_id, start.elapsed().as_millis()));
-    assert_eq!(sent.collect::<Vec<_>>().await, expected);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_commit_index_waits_longer_while_the_proposer_gathers_sends() {
-    let commit = |index| AppendEntriesRequest { leader_commit: Some(log_id(1, index)), ..beat() };
-    let script =
-        || [(0, commit(1)), (10, request(2, 10)), (10, commit(2)), (10, request(3, 10)), (10, commit(3))];
-    for (gathering_ms, expected) in [(0, &[0, 10, 20, 30, 40][..]), (5, &[0, 10, 30, 53])] {
-        // The clock is paused, so each wait is exact and takes no real time.
-        let requests = stream::iter(script()).then(|(wait, request)| async move {
-            tokio::time::sleep(Duration::from_millis(wait)).await;
-            request
-        });
-        let (start, requests) = (Instant::now(), requests.chain(stream::pending()).boxed());
-        let sent = WithoutRedundantCommits::new(requests, || Duration::from_millis(gathering_ms));
-        let times: Vec<_> = sent.map(|_| start.elapsed().as_millis()).take(expected.len()).collect().await;
-        assert_eq!(times, expected);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn entries_repeat_a_commit_index_only_briefly_and_while_commits_are_fast() {
-    // The wait in milliseconds, the entry if any, the leader's commit index, and the one that is sent.
-    let script = [
-        (0, Some(2), 1, 1),
-        (1, Some(3), 2, 1),
-        (1, Some(4), 3, 1),
-        (1, Some(5), 4, 4),
-        // Entry 5 is not committed yet.
-        (0, Some(6), 4, 4),
-        (1, Some(7), 5, 5),
-        // No commit follows this entry.
-        (1, Some(8), 8, 8),
-        (1, Some(9), 8, 8),
-        (0, None, 9, 9),
-        (0, Some(10), 9, 9),
-        (1, Some(11), 10, 9),
-        (1, None, 11, 11),
-    ];
-    let requests = stream::iter(script).then(|(wait, entry, commit, _)| async move {
-        if wait > 0 {
-            tokio::time::sleep(Duration::from_millis(wait)).await;
-        }
-        let request = entry.map_or_else(beat, |index| request(index, 10));
-        AppendEntriesRequest { leader_commit: Some(log_id(1, commit)), ..request }
-    });
-    let sent = WithoutRedundantCommits::new(requests.boxed(), || Duration::ZERO)
-        .map(|request| request.leader_commit);
-    assert_eq!(sent.collect::<Vec<_>>().await, script.map(|(.., sent)| Some(log_id(1, sent))));
 }
 
 #[tokio::test]
@@ -497,7 +418,8 @@ async fn a_connection_that_has_died_is_noticed_by_its_silence() {
     let address = listener.local_addr().unwrap().to_string();
     let timing = Timing { connect: Duration::from_millis(200), patience: SOON * 2, lease: SOON };
     let member = Member { raft_address: address, identity: 0 };
-    let mut connections = Connections::new(replica(1), timing, Sockets::Tcp, Strand::default());
+    let mut connections =
+        Connections::new(replica(1), timing, Sockets::Tcp, EventLoop::on_current_runtime().0);
     let mut network = connections.new_client(2, &member).await;
     // The timeouts of both calls are longer than `SOON`.
     let hello = soon(connections.hello(2, &member.raft_address, SOON * 2));
@@ -704,7 +626,13 @@ async fn a_rejection_by_the_wrong_replica_makes_the_sender_resolve_the_name_agai
     let port = right.address.port();
     let listener = Listener::Tcp(net::Listener::bind(&net::join("127.0.0.2", port)).await.unwrap());
     let (_stop, stopped) = watch::channel(false);
-    serve(listener, replica(3), Arc::new(Outside(LeaseGrant::new(SOON))), &Strand::default(), stopped);
+    serve(
+        listener,
+        replica(3),
+        Arc::new(Outside(LeaseGrant::new(SOON))),
+        &EventLoop::on_current_runtime().0,
+        stopped,
+    );
     let dns = net::Dns::new(&["127.0.0.2"]);
     let member = Member { raft_address: dns.address(port), identity: 0 };
     let mut network = connections().new_client(2, &member).await;
@@ -776,13 +704,13 @@ async fn a_replica_outside_the_group_answers_hello_and_nothing_else() {
         Listener::Tcp(listener),
         replica(2),
         Arc::new(Outside(LeaseGrant::new(SOON))),
-        &Strand::default(),
+        &EventLoop::on_current_runtime().0,
         stopped,
     );
 
     let hello_of = async |group: &str, to| {
         let replica = Replica { group: group.to_owned(), ..replica(1) };
-        Connections::new(replica, connections().timing, Sockets::Tcp, Strand::default())
+        Connections::new(replica, connections().timing, Sockets::Tcp, EventLoop::on_current_runtime().0)
             .hello(to, &address, SOON)
             .await
     };
