@@ -79,6 +79,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "replication::raft",
         &[
             "types",
+            "threads",
             "storage",
             "inspect",
             "transport",
