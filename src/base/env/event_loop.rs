@@ -31,12 +31,13 @@ thread_local! {
     static CURRENT: RefCell<Option<EventLoop>> = const { RefCell::new(None) };
 }
 
-/// The loops that have threads, each with its count of turns at the last look.
-static WATCHED: Mutex<Vec<(Weak<Shared>, Weak<OwnedRuntime>, u64)>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<Watched>> = Mutex::new(Vec::new());
 static WATCHER: LazyLock<io::Result<Thread>> = LazyLock::new(|| {
     Ok(std::thread::Builder::new().name("job-watcher".into()).spawn(watch)?.thread().clone())
 });
 
+/// A loop that has a thread, and its count of turns at the last look.
+type Watched = (Weak<Shared>, Weak<OwnedRuntime>, u64);
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Clones are the same loop.
@@ -184,15 +185,15 @@ fn watch() {
             shared.upgrade().is_some_and(|it| it.turns.load(Ordering::SeqCst) == *turn)
         });
         lock(&WATCHED).retain_mut(|(weak, runtime, seen)| {
-            let (Some(shared), Some(runtime)) = (weak.upgrade(), runtime.upgrade()) else { return false };
+            let Some(shared) = weak.upgrade() else { return false };
             let turn = shared.turns.load(Ordering::SeqCst);
             if mem::replace(seen, turn) != turn {
                 is_quiet = false;
             } else if turn % 2 == 1 && !relieved.iter().any(|(other, _)| other.ptr_eq(weak)) {
-                match std::thread::Builder::new()
-                    .name("relief".into())
-                    .spawn(move || shared.relieve(runtime.get(), turn))
-                {
+                // The last owner of a runtime drops its tasks, which can block. That must not be this thread.
+                let runtime = runtime.clone();
+                let relieve = move || runtime.upgrade().map(|runtime| shared.relieve(runtime.get(), turn));
+                match std::thread::Builder::new().name("relief".into()).spawn(relieve) {
                     Ok(_) => relieved.push((weak.clone(), turn)),
                     Err(error) => warn!(%error, "cannot start a thread; a slow disk delays heartbeats"),
                 }

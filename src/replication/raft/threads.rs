@@ -5,7 +5,7 @@ use std::io;
 use quorate_base::env::{EventLoop, LoopOwner, OwnedRuntime, Threads};
 use tokio::runtime::{Builder, Handle};
 
-/// One of the slow tasks may block on a hung disk, while the others report that.
+/// One task may block on the disk while the others continue.
 const UPKEEP_WORKERS: usize = 2;
 
 #[derive(Debug, Clone)]

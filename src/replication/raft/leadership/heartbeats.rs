@@ -1,6 +1,6 @@
 //! Sends the leader's heartbeats.
 //!
-//! Unlike openraft's own timer, this one fires at the same time for all groups of a process.
+//! Unlike openraft's own timer, this one shares its wake-ups with the replica's other periodic tasks.
 //!
 //! A leader without a majority pauses its heartbeats from time to time, so that the followers that it still reaches are free to
 //! vote. openraft would begin that after one `raftElectionTimeoutMaxMs`, which turns every short delay into an election.
