@@ -30,7 +30,7 @@ def drain(target: Target, group: str, is_ordered: bool, in_flight: int) -> list[
             for together in batched(offsets, in_flight, strict=False):
                 for offset in together:
                     connection.sendall(java.request("200051-ACK_MESSAGE-request", b"", **queue, offset=offset, extraInfo=f"{delivery} {offset}"))
-                if any([remoting.read_frame(connection).code for _ in together]):
+                if any(remoting.read_frame(connection).code for _ in together):
                     raise RuntimeError("an acknowledgement was rejected")
             messages += len(offsets)
     return [{"msgs_per_s": messages / target.options.seconds, "cpu_us": (sum(map(cpu_seconds, target.pids)) - cpu) * 1e6 / messages}]
