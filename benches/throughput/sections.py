@@ -199,10 +199,10 @@ def batches(rows: Rows) -> list[str]:
 
 
 def modest(rows: Rows) -> list[str]:
-    lines = [[load, spread([row["cpu_us"] for row in own]), spread([row["cpu_us"] * row["msgs_per_s"] / 1e6 for row in own])]
-             for load, own in by_load(rows).items()]
+    lines = [[load, figure(middle(own, "msgs_per_s")), spread([row["cpu_us"] for row in own]),
+              spread([row["cpu_us"] * row["msgs_per_s"] / 1e6 for row in own])] for load, own in by_load(rows).items()]
     return [paragraph("A Raft group of three with `SYNC_FLUSH` delivers 1 KiB messages from a Java producer to a push consumer:"),
-            table(["Rate", "CPU of all replicas per message, µs", "Cores in use"], lines), origin(rows, "jvm_warmup")]
+            table(["Offered", "Delivered, msg/s", "CPU of all replicas per message, µs", "Cores in use"], lines), origin(rows, "jvm_warmup")]
 
 
 def ordered(rows: Rows) -> list[str]:
