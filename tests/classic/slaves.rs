@@ -327,7 +327,6 @@ async fn what_a_master_acknowledged_and_lost_stays_with_its_slave_whatever_its_n
     assert_eq!(read(&slave_peer, 0).await, sent);
 }
 
-/// Found by the chaos suite: `nightly-classic-processes`, seed 502.
 #[tokio::test]
 async fn a_slave_that_is_killed_and_becomes_the_master_knows_the_topics() {
     let pair = prepare();

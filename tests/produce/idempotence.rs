@@ -215,7 +215,6 @@ async fn a_delivered_copy_does_not_count_as_the_original() {
     cluster.stop().await;
 }
 
-/// Chaos seed 487809790.
 #[tokio::test]
 async fn a_late_original_is_rejected_if_the_record_of_its_replay_is_deleted() {
     for setting in ["enableIdempotentSend=false", "enableIdempotentSend=true"] {

@@ -86,7 +86,6 @@ async fn originals_that_a_paused_leader_holds_are_not_stored_after_their_replays
     assert_eq!(texts(&new.queue("T", 0).await)[1..], bodies);
 }
 
-/// Chaos seed 487809773.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_original_is_rejected_by_a_leader_whose_snapshot_skipped_its_replay() {
     let _beside = beside_others().await;

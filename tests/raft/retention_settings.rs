@@ -72,7 +72,6 @@ async fn a_leader_without_the_locations_deletes_nothing_until_all_files_agree() 
     wait("the expiry", async || (group.peer(0).min_offset("T", 0).await > 0).then_some(())).await;
 }
 
-/// Seed 944851167839 of the operator model.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_another_location_does_not_start_the_tier_there() {
     let _others = beside_others().await;

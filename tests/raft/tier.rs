@@ -348,7 +348,7 @@ async fn a_transaction_stays_open_when_its_segment_moves_to_the_tier() {
     assert_eq!(numbers(&peer.queue("T", 0).await), ["open"]);
 }
 
-/// A gateway replays a commit whose response is late. Tiered seed 292474415452 of the delivery model.
+/// A gateway replays a commit whose response is late.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_commit_is_not_rejected_after_its_segment_has_moved() {
     let _others = beside_others().await;

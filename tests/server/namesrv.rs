@@ -668,8 +668,7 @@ async fn brokers_hear_of_a_new_smallest_id() {
     assert_eq!(down.offline_broker_addr.as_deref(), Some("127.0.0.1:1"));
 }
 
-/// Without it clients of a name server that was killed and restarted found no master for half a minute (jepsen, nightly-processes,
-/// seed 400).
+/// Otherwise the clients of a restarted name server find no master for half a minute.
 #[tokio::test]
 async fn a_broker_registers_at_once_at_a_name_server_that_was_started_anew() {
     let period = |config: &mut BrokerConfig| config.register_name_server_period = 60_000;

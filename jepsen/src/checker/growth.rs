@@ -154,7 +154,6 @@ mod tests {
         assert!(!grows(100, |second| second * 10));
     }
 
-    /// `nightly-endurance`, seed 487809773.
     #[test]
     fn connections_may_vary_more_than_silent_sockets() {
         let observed = |second| [125, 125, 166, 185][second as usize / 150];

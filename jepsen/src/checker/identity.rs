@@ -195,7 +195,6 @@ mod tests {
         }
     }
 
-    /// `nightly-endurance`, seed 487809773.
     #[test]
     fn queues_may_differ_where_the_whole_log_is_deleted() {
         let (folder, end) = (tempfile::tempdir().unwrap(), 2 * SEGMENT);

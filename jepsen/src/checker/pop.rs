@@ -75,7 +75,6 @@ mod tests {
         Op { index: 0, kind: Kind::Ok, process: Some(0), f, value, time: Duration::ZERO, node: None }
     }
 
-    /// `nightly-endurance`, seed 487809773, and `nightly-combined`, seed 635064790.
     #[test]
     fn only_an_accepted_message_must_not_return_late() {
         let got = |id, times, second| Op {

@@ -259,7 +259,6 @@ mod tests {
         assert_eq!(kept(plan::Kind::Kill), samples);
     }
 
-    /// `nightly-endurance-5`, seed 487809790.
     #[test]
     fn only_its_own_snapshot_lets_a_replica_commit_beyond_its_log() {
         for (node, committed, is_valid) in [(4, 5186, true), (3, 5186, false), (4, 5187, false)] {

@@ -199,7 +199,7 @@ mod tests {
     fn a_text_has_to_be_a_number_of_the_kind_that_it_is_compared_with() {
         let set = [("d", "-3.0"), ("n", "3000000000"), ("b", "TRUE"), ("t", "text")];
         for (expression, expected) in [
-            // Found by the conformance kit: -3.0 is no integer, which ends the whole expression.
+            // -3.0 is no integer, which ends the whole expression.
             ("d < 0 OR d > 2", false),
             ("d < 0.5 OR d > 2.0", true),
             ("n > 1", false),

@@ -370,8 +370,8 @@ async fn a_send_without_an_answer_is_not_repeated_and_a_question_is() {
     }
 }
 
-/// Found by jepsen (`--nemesis hung-disk --seed 9`): an update of a topic waited at a leader whose disk hung, was
-/// carried out by its successor, and once more when the disk went on, over what had been acknowledged since.
+/// An update that waits at a leader with a hung disk is executed by its successor. A second execution, when the disk
+/// resumes, would overwrite later updates.
 #[tokio::test]
 async fn a_change_is_carried_out_once() {
     let change = || Command::request(RequestCode::UpdateAndCreateTopic);

@@ -881,7 +881,7 @@ async fn a_message_that_was_just_deleted_does_not_come_back_as_the_next_one() {
     world.context.replication.stop().await.unwrap();
 }
 
-/// Chaos seed 487809790. With a tier, the message is delivered again instead of being reported as dropped.
+/// With a tier, the message is delivered again instead of being reported as dropped.
 #[tokio::test]
 async fn a_former_leader_does_not_revive_a_message_whose_acknowledgement_has_expired() {
     let mut world = World::new(false).await;

@@ -157,7 +157,7 @@ mod tests {
             (Half { checks: 14, ..plain(7_000) }, Some(Need::Check)),
             (Half { checks: 15, ..plain(7_000) }, Some(Need::Discard)),
             (plain(1_000_000_000), Some(Need::Check)),
-            // The clock went back by an hour: store times do not. Found by the chaos suite (partitions with clock jumps, seed 2).
+            // The clock went back by an hour: store times do not.
             (half(7_000, NOW_MS + 3_600_000), Some(Need::Check)),
         ] {
             assert_eq!(LIMITS.need(&half, NOW_MS), expected, "{half:?}");

@@ -348,7 +348,7 @@ async fn a_follower_whose_disk_fails_takes_nothing_from_the_group() {
     cluster.stop().await;
 }
 
-/// Found by jepsen (`--nemesis files --seed 5`): a queue file that could not be opened ended the process.
+/// A queue file that cannot be opened must not end the process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_can_open_no_more_files_goes_on_when_it_can() {
     let cluster = Cluster::start().await;
@@ -373,8 +373,7 @@ async fn a_replica_that_can_open_no_more_files_goes_on_when_it_can() {
     cluster.stop().await;
 }
 
-/// Found by jepsen (`quick --nemesis memory,cpu,kill,leader-minority,files --seed 21`): Raft ended on a leader that had to
-/// read old entries for a follower.
+/// Raft must keep running on a leader that has to read old entries for a follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_can_open_no_more_files_stays_and_reads_old_entries_when_it_can() {
     let cluster = Cluster::start().await;

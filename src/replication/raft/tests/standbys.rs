@@ -74,7 +74,7 @@ async fn an_interrupted_demotion_can_be_reversed_at_once() {
     cluster.stop().await;
 }
 
-/// The safety model found this: the others can elect that member, because they have not seen its removal.
+/// The others can elect that member, because they have not seen its removal.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_promotion_fences_a_member_whose_removal_is_not_committed() {
     let cluster = Cluster::start().await;

@@ -72,7 +72,6 @@ fn a_file_whose_flush_was_cut_short_is_mended_though_another_was_begun() {
     }
 }
 
-/// Chaos seed 196778699.
 #[test]
 fn a_flushed_file_holds_no_buffers() {
     let folder = tempfile::tempdir().unwrap();
@@ -214,7 +213,7 @@ fn files_are_named_after_the_time() {
     }
 }
 
-/// Found by jepsen (`soak`, clocks, seed 4): each of the names between was tried, which took half a minute for an hour.
+/// Trying each file name between the two times would block the index.
 #[test]
 fn a_clock_that_went_back_does_not_keep_the_index_waiting() {
     let (folder, clock) = (tempfile::tempdir().unwrap(), Clock::manual(1_700_000_000_123));

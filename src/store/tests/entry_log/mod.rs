@@ -378,7 +378,7 @@ fn damage_is_gone_with_its_segment() {
     assert_eq!(open.store.damages(), []);
 }
 
-/// Otherwise the step reports each entry that it has yet to read as corrupt. `nightly-combined-5`, seed 725406723.
+/// Otherwise the step reports each entry that it has yet to read as corrupt.
 #[test]
 fn a_snapshot_waits_for_the_current_step_of_the_scrub() {
     let fixture = Fixture::new();
@@ -725,7 +725,7 @@ fn stale_entries_behind_a_truncation_never_come_back() {
     assert_eq!(open.damaged_below, None);
 }
 
-/// Found by the simulation (seed 1503): a replica counts what it finds at its start, so a killed one that starts again must
+/// A replica counts what it finds at its start, so a killed one that starts again must
 /// not answer for what a power failure may still take.
 #[test]
 fn what_a_killed_process_did_not_sync_is_synced_before_it_counts() {

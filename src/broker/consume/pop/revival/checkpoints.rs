@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(read(60_000, 61_000).next_due(), Some(63_000), "the next leader finds the same");
     }
 
-    /// Found by the chaos suite, seed 409: what a leader whose clock was a day ahead had popped was hidden for a day.
+    /// Otherwise a leader whose clock is a day ahead hides the messages that it pops for a day.
     #[test]
     fn what_a_clock_that_was_ahead_popped_comes_back_after_its_invisible_time() {
         let day_ms = 86_400_000;

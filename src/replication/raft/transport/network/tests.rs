@@ -486,7 +486,6 @@ async fn a_vote_does_not_count_if_the_replica_has_stopped_since_it_asked() {
     assert!(matches!(soon(late).await, Err(RPCError::Unreachable(_))));
 }
 
-/// Chaos seed 487809773.
 #[tokio::test]
 async fn the_server_closes_a_connection_that_stops_before_its_first_call() {
     let server = Running::start(Manner::Answers).await;
