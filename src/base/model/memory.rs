@@ -26,9 +26,14 @@ pub fn expect_brokers(count: usize) {
     BROKERS.fetch_max(count, Ordering::Relaxed);
 }
 
+/// Returns the number of brokers in this process, or 1 if it has none.
+pub fn brokers() -> usize {
+    BROKERS.load(Ordering::Relaxed).max(1)
+}
+
 /// Returns one broker's part of the whole budget.
 pub(super) fn budget_per_broker() -> usize {
-    *BUDGET / BROKERS.load(Ordering::Relaxed).max(1)
+    *BUDGET / brokers()
 }
 
 /// One use of memory.
@@ -106,7 +111,7 @@ impl Pool {
 
     /// Returns one broker's part of a pool that is divided in advance, so that a stalled group cannot block another.
     pub fn per_broker(self) -> usize {
-        self.size() / BROKERS.load(Ordering::Relaxed).max(1)
+        self.size() / brokers()
     }
 
     pub fn limit(self) -> Limit {

@@ -160,7 +160,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Returns the runtime for requests. Each Raft replica starts threads of its own.
+/// Returns the runtime for requests. Raft has threads of its own.
 fn runtime(brokers: usize) -> std::io::Result<OwnedRuntime> {
     // Each broker may have one wait for its disk.
     let workers = std::thread::available_parallelism().map_or(1, usize::from).max(brokers + 1);

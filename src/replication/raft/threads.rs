@@ -3,6 +3,7 @@
 use std::io;
 
 use quorate_base::env::{EventLoop, LoopOwner, OwnedRuntime, Threads};
+use quorate_base::model::memory;
 use tokio::runtime::{Builder, Handle};
 
 /// One task may block on the disk while the others continue.
@@ -32,7 +33,9 @@ pub(crate) fn start(disk_threads: &Threads) -> io::Result<(Runtimes, Owner)> {
         let runtimes = Runtimes { event_loop, upkeep: Handle::current(), requests: None };
         return Ok((runtimes, Owner { _event_loop: owner, _upkeep: None }));
     }
-    let (event_loop, owner) = EventLoop::start("raft")?;
+    // More threads than cores would only wake each other. Requests get the other half of the cores.
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    let (event_loop, owner) = EventLoop::start("raft", memory::brokers().div_ceil(threads))?;
     let upkeep = OwnedRuntime::new(
         Builder::new_multi_thread().worker_threads(UPKEEP_WORKERS).thread_name("raft-upkeep"),
     )?;

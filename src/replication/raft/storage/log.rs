@@ -14,7 +14,7 @@ use bytes::Bytes;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
-use quorate_base::env::{KnownBad, aside_at_once, lock};
+use quorate_base::env::{EventLoop, KnownBad, aside_at_once, lock};
 use quorate_base::model::{LogIndex, PhysicalOffset, Term};
 use quorate_metadata::{MetadataCommand, encode_commands};
 use quorate_store::{
@@ -251,6 +251,8 @@ impl Log {
         let deferred = self.0.entries.defer_write();
         let submitted = submit();
         if deferred.is_small() {
+            // The syncs of several groups overlap only on their own threads.
+            let syncs = syncs && !EventLoop::shares_thread();
             aside_at_once(move || if syncs { deferred.write_and_sync() } else { deferred.write() });
         }
         submitted

@@ -5,6 +5,7 @@ mod lease;
 mod links;
 mod network;
 mod pace;
+mod query;
 pub(crate) mod readers;
 mod round_trip;
 mod server;

@@ -58,16 +58,17 @@ impl Drop for Closing {
 }
 
 impl JointAcks {
-    /// Returns the result of `acked`, which has one offset. Others can join it until `ready` resolves.
-    pub(in crate::consume::pop) fn add<R, A, F>(
+    /// Returns the result of `acked`, which has one offset. Others can join it until `ready` resolves, whose output `apply` gets.
+    pub(in crate::consume::pop) fn add<R, L, A, F>(
         &self,
         acked: Acknowledged,
         if_stale: IfStale,
         (ready, apply): (R, A),
-    ) -> impl Future<Output = Result<(), Error>> + use<R, A, F>
+    ) -> impl Future<Output = Result<(), Error>> + use<R, L, A, F>
     where
-        R: Future<Output = ()> + Send + 'static,
-        A: FnOnce(Acknowledged) -> F + Clone + Send + 'static,
+        R: Future<Output = Option<L>> + Send + 'static,
+        L: Send + 'static,
+        A: FnOnce(Acknowledged, Option<L>) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let failure = Arc::new(Mutex::new(None));
@@ -82,21 +83,21 @@ impl JointAcks {
             match failure {
                 Some(error) => Err(error),
                 // Boxed because the future is large and rarely needed.
-                None => Box::pin(apply(acked)).await,
+                None => Box::pin(apply(acked, None)).await,
             }
         }
     }
 
     /// Returns `None` if `acked` has to be applied alone. If it opens an entry that no other joins, `failure` gets its error.
-    fn join<A, F>(
+    fn join<L: Send + 'static, A, F>(
         &self,
         acked: &Acknowledged,
         if_stale: IfStale,
-        ready: impl Future<Output = ()> + Send + 'static,
+        ready: impl Future<Output = Option<L>> + Send + 'static,
         (apply, failure): (&A, &Arc<Mutex<Option<Error>>>),
     ) -> Option<Shared<Applied>>
     where
-        A: FnOnce(Acknowledged) -> F + Clone + Send + 'static,
+        A: FnOnce(Acknowledged, Option<L>) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         match lock(&self.0).entry(acked.identity.clone()) {
@@ -116,10 +117,10 @@ impl JointAcks {
                     Closing { table: Arc::clone(&self.0), identity: Some(acked.identity.clone()) };
                 let (apply, failure) = (apply.clone(), Arc::clone(failure));
                 let applied = async move {
-                    ready.await;
+                    let ready = ready.await;
                     let Some(all) = closing.close() else { return false };
                     let is_alone = all.offsets.len() == 1;
-                    let Err(error) = apply(all).await else { return true };
+                    let Err(error) = apply(all, ready).await else { return true };
                     *lock(&failure) = is_alone.then_some(error);
                     false
                 };
@@ -152,13 +153,14 @@ mod tests {
             let identity =
                 Identity { topic: "T".into(), group: "G".into(), queue_id: QueueId(0), start: 0, pop_time };
             let applied = Arc::clone(&self.applied);
-            let apply = move |acked: Acknowledged| async move {
+            let apply = move |acked: Acknowledged, locked| async move {
+                drop(locked);
                 lock(&applied).push(acked.offsets.clone());
                 tokio::task::yield_now().await;
                 if acked.offsets.contains(&STALE) { Err(Error::NoMessage(String::new())) } else { Ok(()) }
             };
             let acked = Acknowledged { identity, offsets: vec![offset], invisible_time: 1, revive_qid: 0 };
-            let ready = Arc::clone(&self.queue).lock_owned().map(drop);
+            let ready = Arc::clone(&self.queue).lock_owned().map(Some);
             self.acks.add(acked, if_stale, (ready, apply)).map(|result| result.is_ok())
         }
 

@@ -25,7 +25,7 @@ use super::in_flight::{Guarded, committed};
 use super::light_queues::keeps_finished_order;
 use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
-use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, normal_topic, read_flag, subscribed_topic};
+use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, read_flag, subscribed_topic};
 use super::receive::validation::Most;
 use super::revival::records::{CheckPoint, Identity, MESSAGES_MAX, Place};
 use super::revival::revive_queues::{Kind, Running};
@@ -37,6 +37,9 @@ use crate::error::Error;
 
 /// The delay of a late acknowledgement that goes through the timer, which accepts no time in the past.
 const LATE_AHEAD_MS: i64 = 100;
+
+/// A locked queue, and its ordered delivery.
+type InOrder = (Locked, LeaderPermit, Option<OrderInfo>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -65,15 +68,14 @@ impl Pop {
             invisible_time: handle.invisible_time,
             revive_qid: handle.revive_qid,
         };
-        let ordered = (handle.revive_qid == ORDER_REVIVE_QID).then(|| (Arc::clone(self), key));
-        let queue_is_free = async move {
-            if let Some((pop, key)) = ordered {
-                pop.locks.lock(&key, &normal_topic(&key.topic, &key.group)).await;
-            }
+        let ordered = (handle.revive_qid == ORDER_REVIVE_QID).then(|| (Arc::clone(self), acked.identity.clone()));
+        let locked = async move {
+            let (pop, identity) = ordered?;
+            Some(Box::new(pop.lock_in_order(&identity).await))
         };
         let pop = Arc::clone(self);
-        let apply = move |acked| async move { pop.acknowledge(&acked, Mode::Apply(if_stale)).await };
-        Ok(self.joint_acks.add(acked, if_stale, (queue_is_free, apply)))
+        let apply = move |acked, locked| async move { pop.acknowledge_locked(&acked, Mode::Apply(if_stale), locked).await };
+        Ok(self.joint_acks.add(acked, if_stale, (locked, apply)))
     }
 
     /// Acknowledges several messages, or none if a handle is rejected. Like RocketMQ, skips those that do not exist.
@@ -156,6 +158,11 @@ impl Pop {
     }
 
     async fn acknowledge(&self, acked: &Acknowledged, mode: Mode) -> Result<(), Error> {
+        self.acknowledge_locked(acked, mode, None).await
+    }
+
+    /// `locked` is the result of [`Self::lock_in_order`], if the caller has already waited for an ordered queue.
+    async fn acknowledge_locked(&self, acked: &Acknowledged, mode: Mode, locked: Option<Box<Result<InOrder, Error>>>) -> Result<(), Error> {
         let Acknowledged { identity, offsets, invisible_time, revive_qid } = acked;
         if let Some(excess) = offsets.get(MESSAGES_MAX) {
             return Err(stale(identity, *excess));
@@ -165,7 +172,11 @@ impl Pop {
             self.stats.acked(group, &subscribed_topic(topic, group), identity.pop_time);
         }
         if *revive_qid == ORDER_REVIVE_QID {
-            return self.acknowledge_in_order(acked, mode).await;
+            let locked = match locked {
+                Some(locked) => *locked,
+                None => self.lock_in_order(identity).await,
+            };
+            return self.acknowledge_in_order(acked, mode, locked?).await;
         }
         let (topic, queue_id) = self.revive_queue(*revive_qid).await?;
         let lane = self.lanes.get(queue_id);
@@ -272,9 +283,8 @@ impl Pop {
     }
 
     /// Acknowledges messages of an ordered delivery in one commit.
-    async fn acknowledge_in_order(&self, acked: &Acknowledged, mode: Mode) -> Result<(), Error> {
+    async fn acknowledge_in_order(&self, acked: &Acknowledged, mode: Mode, (locked, permit, mut held): InOrder) -> Result<(), Error> {
         let Acknowledged { identity, offsets, .. } = acked;
-        let (locked, permit, mut held) = self.lock_in_order(identity).await?;
         let mut next = None;
         for offset in offsets {
             match self.standing((&locked, held.as_ref()), *offset, identity.pop_time) {

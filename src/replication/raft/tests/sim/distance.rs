@@ -31,6 +31,11 @@ fn an_entry_that_occupies_the_links_for_seconds_commits_without_an_election() {
     run("links: saturated", 0..1);
 }
 
+#[test]
+fn a_follower_learns_of_commits_without_delay_while_it_has_readers() {
+    run("links: readers", 0..1);
+}
+
 /// Returns the script of this process, if it is one of this file.
 pub(super) fn script() -> Option<String> {
     Some(std::env::var(SCRIPT).ok()?.strip_prefix("links: ")?.to_owned())
@@ -40,6 +45,7 @@ impl Simulation {
     pub(super) async fn follow_distance(&mut self, script: &str) {
         let world = std::sync::Arc::clone(&self.world);
         match script {
+            "readers" => world.net.set_round_trips(|| 2),
             "equal" => world.net.set_round_trips(|| 200),
             "unequal" => world.net.set_round_trips(|| self.random.u64(60..=200)),
             _ => {}
@@ -74,8 +80,32 @@ impl Simulation {
                 .await;
                 self.expect_no_election(term, SECOND).await;
             }
+            "readers" => {
+                let without = self.longest_commit_lag(leader).await;
+                for node in world.running() {
+                    node.replication.watch_readers(Box::new(|| true));
+                }
+                let with = self.longest_commit_lag(leader).await;
+                assert!(with + Duration::from_millis(8) < without, "{with:?} with readers, {without:?} without");
+            }
             other => panic!("unknown script {other}"),
         }
+    }
+
+    /// Returns how long after the leader all followers commit the last of a few sends.
+    async fn longest_commit_lag(&self, leader: usize) -> Duration {
+        let (node, mut longest) = (self.world.node(leader).unwrap(), Duration::ZERO);
+        for sends in 4..12 {
+            for _ in 0..sends {
+                node.send("A", "close together").await.unwrap();
+            }
+            let (goal, start) = (node.store().log().committed(), Instant::now());
+            while self.world.running().iter().any(|node| node.store().log().committed() < goal) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            longest = longest.max(start.elapsed());
+        }
+        longest
     }
 
     async fn keep_transfer_and_replace(&self) {

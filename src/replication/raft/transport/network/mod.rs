@@ -13,7 +13,6 @@ mod peer;
 
 use std::collections::HashMap;
 use std::error::Error as _;
-use std::fmt;
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,6 +46,7 @@ use super::channel::Channel;
 use super::lease::{LeaseAck, LeaseRequest};
 use super::links::Links;
 use super::pace::Pacing;
+use super::query::Query;
 use super::round_trip::RoundTrip;
 use super::sockets::Sockets;
 use super::wire;
@@ -149,16 +149,6 @@ pub(crate) struct Connections {
     links: Links,
     /// Runs the connections.
     event_loop: EventLoop,
-}
-
-/// Reads a part of the replica's state.
-#[derive(Clone)]
-struct Query<T>(Arc<dyn Fn() -> T + Send + Sync>);
-
-impl<T> fmt::Debug for Query<T> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Query")
-    }
 }
 
 /// The addresses that were tried for one replica, each with the time of its last use.
