@@ -54,7 +54,9 @@ class Review:
     """Collects the differences, so that one run reports them all."""
 
     def __init__(self, pages: Path) -> None:
-        self.pending = {(page.name, transcript) for page in pages.glob("*.md") for transcript in transcripts(page.read_text())}
+        # docs/site/translations checks that a translation shows the same output.
+        english = [page for page in pages.glob("*.md") if not page.name.endswith(".zh-CN.md")]
+        self.pending = {(page.name, transcript) for page in english for transcript in transcripts(page.read_text())}
         self.differences: list[str] = []
 
     def compare(self, page: Path, transcript: Transcript, printed: str) -> None:
