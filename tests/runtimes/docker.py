@@ -1,13 +1,14 @@
-"""Builds both images, and runs compose.yaml and the usual files and commands for apache/rocketmq under stock clients."""
+"""Builds both images, and runs compose.yaml, the Testcontainers example, and the usual files and commands for apache/rocketmq under stock clients."""
 
 import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import load
-from harness.runtimes import SCRIPTS, Machine, Site, export
+from harness.runtimes import SCRIPTS, Machine, Site, attempt, checked, export
 from harness.servers import wait_for
-from pages import Section
+from pages import PAGES, Section
 
 HOME = "/home/rocketmq"
 BOOTED = "boot success"
@@ -19,7 +20,8 @@ class Setup(Machine):
         self.build = f"docker build {export(site, 'current', executable)}"
         super().__init__(site, "docker", 20, "docker", "/share/current")
         self.await_boot()
-        self.enter = site.enter(site.find("sleep infinity"))
+        self.pid = site.find("sleep infinity")
+        self.enter = site.enter(self.pid)
 
     def await_output(self, command: str, expected: str, count: int = 1) -> None:
         wait_for(f"{expected!r} from {command}", lambda: self.attempt(f"exec 2>&1; {command}").stdout.count(expected) >= count)
@@ -58,6 +60,25 @@ def compose(host: Setup) -> None:
     clients.finish()
     assert "BODY: hi" in host.run(f"{mqadmin} consumeMessage -t Hello")
     host.run(f"{command} down --volumes")
+
+
+def junit_example(host: Setup) -> None:
+    """The manual's test with Testcontainers, which starts the default image."""
+    section, project = Section("integrations", "Testcontainers"), host.site.directory / "testcontainers"
+    shutil.copytree(PAGES / "examples/testcontainers", project, ignore=shutil.ignore_patterns("target"))
+    source = " ".join(word for file in project.rglob("*.java") for word in file.read_text().split())
+    assert section.java and all(" ".join(excerpt.split()) in source for excerpt in section.java), "the page differs from the example"
+    build, test = section.command("docker build").splitlines()
+    host.run(build.replace("docker build", host.build))
+    maven = [*test.replace("docs/examples/testcontainers", str(project)).split(), "--batch-mode"]
+    # The site has no uplink. This selects no test, and downloads what Maven needs to run one.
+    subprocess.run([*maven, "--quiet", "-Dgroups=none"], check=True)
+    # Ryuk, the startup checks and the search for the Docker host would each pull an image.
+    environment = [f"DOCKER_HOST=unix:///proc/{host.pid}/root/run/docker.sock", "TESTCONTAINERS_RYUK_DISABLED=true",
+                   "TESTCONTAINERS_CHECKS_DISABLE=true", "TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1"]
+    printed = checked(test, attempt([*host.enter, "env", *environment, *maven, "--offline", f"-DargLine=-Duser.home={project}"]))
+    assert "Tests run: 1, Failures: 0, Errors: 0, Skipped: 0" in printed, printed
+    assert not host.run("docker ps --all --quiet --filter label=org.testcontainers"), "the test has left a container"
 
 
 def rocketmq_compose(host: Setup) -> None:
@@ -121,4 +142,4 @@ def testcontainers(host: Setup) -> None:
     assert host.run("docker wait server") == "0\n"
 
 
-PROCEDURES = [compose, rocketmq_compose, rocketmq_quick_start, roles, store_of_another_user, testcontainers]
+PROCEDURES = [compose, junit_example, rocketmq_compose, rocketmq_quick_start, roles, store_of_another_user, testcontainers]
