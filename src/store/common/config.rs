@@ -27,7 +27,7 @@ pub struct StoreConfig {
     /// Longest time between two flushes of the CommitLog under ASYNC_FLUSH, in milliseconds
     /// (`flushIntervalCommitLog`).
     pub flush_interval_ms: u64,
-    /// Longest time between two checkpoints, in milliseconds. Bounds the log that recovery reads again.
+    /// Time between two checkpoints, in milliseconds. Few messages in many queues wait for several such intervals.
     pub checkpoint_interval_ms: u64,
     /// Most log bytes between two checkpoints. Bounds the log that recovery reads again.
     pub checkpoint_bytes: u64,

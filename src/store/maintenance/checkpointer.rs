@@ -1,6 +1,6 @@
 //! Syncs the derived files and writes checkpoints.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_base::env::lock;
@@ -18,6 +18,10 @@ use crate::{Error, Result};
 const SINGLE_SYNCS_MAX: usize = 64;
 /// Milliseconds between two times that queue entries are written out without a checkpoint. Each queue that has new ones costs an open file.
 const QUEUES_INTERVAL_MS: u64 = 5000;
+/// Writing a queue costs at least a page, so many queues wait until the log has grown by this much for each.
+const LOG_BYTES_PER_QUEUE: u64 = 32 << 10;
+/// They wait for at most this many checkpoint intervals.
+const SPARSE_INTERVALS: u64 = 6;
 
 #[derive(Debug, Default)]
 pub(crate) struct Checkpointer {
@@ -25,6 +29,8 @@ pub(crate) struct Checkpointer {
     checkpointed_ms: AtomicI64,
     /// When queue entries were last written, in milliseconds since 1970.
     queues_written_ms: AtomicI64,
+    /// The queues with entries that the checkpoint lacks, as last counted.
+    changed_queues: AtomicUsize,
     /// Held during a checkpoint.
     checkpointing: Mutex<()>,
 }
@@ -37,19 +43,29 @@ impl Checkpointer {
 
     /// Writes the queue entries and a checkpoint, each if it is due.
     pub(crate) fn write_if_due(&self, files: &Files, dispatcher: &Dispatcher) -> Result<()> {
+        // A withdrawn checkpoint is behind by the whole log.
+        let durable = files.checkpoint.state().ours.unwrap_or_default().dispatched;
+        let behind = dispatcher.position().0.saturating_sub(durable.0);
+        let is_sparse = || {
+            let changed = self.changed_queues.load(Ordering::Relaxed);
+            changed > SINGLE_SYNCS_MAX && behind < changed as u64 * LOG_BYTES_PER_QUEUE
+        };
         if is_due(files, &self.queues_written_ms, QUEUES_INTERVAL_MS) {
             files.check_directories()?;
             let _no_checkpoint = lock(&self.checkpointing);
             files.queues.move_to_index(dispatcher.position())?;
-            write_queues(files)?;
+            self.changed_queues.store(files.queues.unsynced(), Ordering::Relaxed);
+            write_queues(files, is_sparse())?;
             self.queues_written_ms.store(files.clock.now_ms(), Ordering::Relaxed);
         } else if files.queues.light.is_crowded() {
             files.queues.light.flush()?;
         }
-        // A withdrawn checkpoint is behind by the whole log.
-        let durable = files.checkpoint.state().ours.unwrap_or_default().dispatched;
-        let behind = dispatcher.position().0.saturating_sub(durable.0);
-        let late = is_due(files, &self.checkpointed_ms, files.config.checkpoint_interval_ms);
+        let intervals = if is_sparse() { SPARSE_INTERVALS } else { 1 };
+        let late = is_due(
+            files,
+            &self.checkpointed_ms,
+            files.config.checkpoint_interval_ms.saturating_mul(intervals),
+        );
         // Apache RocketMQ recovers by the checkpoint's timestamps, which must not be later than those of new records.
         let stepped = files.clock_steps.is_unsaved();
         if behind >= files.config.checkpoint_bytes || (behind > 0 && late) || stepped {
@@ -141,6 +157,7 @@ impl Checkpointer {
         if !files.entries {
             save_queue_ends(files, COPY, &ends);
         }
+        self.changed_queues.store(0, Ordering::Relaxed);
         self.checkpointed_ms.store(files.clock.now_ms(), Ordering::Relaxed);
         Ok(())
     }
@@ -152,10 +169,14 @@ fn is_due(files: &Files, last_ms: &AtomicI64, interval_ms: u64) -> bool {
     u64::try_from(since).map_or(true, |since| since >= interval_ms)
 }
 
-/// Writes entries to the files of all queues.
-fn write_queues(files: &Files) -> Result<()> {
+/// Writes entries to the files of all queues, unless they are sparse, and frees the memory of written ones.
+fn write_queues(files: &Files, is_sparse: bool) -> Result<()> {
     let mut lack = None;
     for (_, _, queue) in files.queues.in_files() {
+        if is_sparse {
+            queue.release_memory();
+            continue;
+        }
         match queue.flush() {
             // There may be no space for one more file, and for entries in those that are there.
             Err(error) if error.is_shortage() => lack = Some(error),

@@ -78,7 +78,7 @@ impl Recovery<'_> {
         }
         self.distrust(&plan, PhysicalOffset(0))?;
         self.load_index(&plan)?;
-        self.files.queues.load(plan.dispatch_from, min)?;
+        self.load_entry_queues(&plan)?;
         self.restore_entry_queue_ends(
             &plan,
             &|each| self.first_offsets(&plan, &options.queues, applied, each),

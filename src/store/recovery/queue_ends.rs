@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use tracing::{error, info, warn};
 
 use super::Recovery;
@@ -17,6 +17,9 @@ use crate::integrity::queue_repair::{Place, last_valid, walk};
 use crate::integrity::records::{copy_entry, records_of};
 use crate::record::entry::{EntryError, decode_head};
 use crate::record::{has_queue, light};
+
+/// A start checks the files of this many queues. It repairs all with one scan of the log, where reads need one for each.
+const CHECKED_QUEUES_MAX: usize = 1024;
 
 /// Is called with each queue of a snapshot, which can have too many for a list.
 type EachQueue<'a> = &'a mut dyn FnMut(QueueSeed);
@@ -49,6 +52,23 @@ impl Recovery<'_> {
             .into_iter()
             .filter_map(read)
             .find(|ends| plan.strict && ends.dispatched == plan.dispatch_from.0)
+    }
+
+    /// Loads the queues of a Raft log. If there are many, those in the list are opened on first use.
+    pub(super) fn load_entry_queues(&self, plan: &Plan) -> Result<()> {
+        let (log_min, ends) = (self.files.log.min(), self.read_queue_ends(plan));
+        let listed =
+            ends.iter().filter(|ends| ends.queues.len() > CHECKED_QUEUES_MAX).flat_map(|ends| &ends.queues);
+        // Retention may have raised the first offset since, and recovery itself reads the queue of the log.
+        let is_current = |end: &&End| {
+            end.floor >= log_min.0
+                && end.topic != system_topic::RAFT_LOG
+                && !Topic::new(&end.topic).is_light()
+        };
+        let assumed = listed.filter(is_current).map(|end| {
+            ((end.topic.as_str(), QueueId(end.queue_id)), (end.min..end.max, PhysicalOffset(end.floor)))
+        });
+        self.files.queues.load_except(plan.dispatch_from, log_min, &assumed.collect())
     }
 
     /// Compares the loaded queues with the list, or without one with the log, and restores their missing entries with one scan of the log.

@@ -776,3 +776,27 @@ fn the_first_start_on_apache_rocketmq_s_store_completes_idle_queues() {
         assert_eq!([positions("Idle", 2), positions("Deleted", 0)], [[]; 2], "fault {number}");
     }
 }
+
+#[test]
+fn few_messages_in_many_queues_wait_for_a_later_checkpoint_and_survive_a_kill() {
+    for (queues, expected) in [(8, 10), (200, 60)] {
+        let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
+        let mut store = fixture.open();
+        store.store.checkpoint_now().unwrap();
+        (0..queues).for_each(|queue| drop(store.send("T", queue, "first").unwrap()));
+        let is_checkpointed = |_: &u32| {
+            fixture.clock.set_ms(fixture.clock.now_ms() + 1000);
+            let is_written = fixture.config().root.join("consumequeue/T/0").exists();
+            assert!(queues == 8 || !is_written);
+            store.store.flush_once().unwrap();
+            store.store.files.checkpointed() == store.store.dispatched()
+        };
+        assert_eq!((1..100).find(is_checkpointed), Some(expected), "{queues} queues");
+        (0..queues).for_each(|queue| drop(store.send("T", queue, "second").unwrap()));
+        fixture.clock.set_ms(fixture.clock.now_ms() + 15_000);
+        store.store.flush_once().unwrap();
+        drop(store);
+        let store = fixture.open();
+        (0..queues).for_each(|queue| assert_eq!(store.bodies("T", queue), ["first", "second"]));
+    }
+}

@@ -163,6 +163,26 @@ impl ConsumeQueue {
         Ok(())
     }
 
+    /// Like [`Self::load`], with the offsets that a checkpoint has recorded. It opens no file; reads verify and repair the entries.
+    pub(super) fn assume(&self, offsets: Range<u64>, floor: PhysicalOffset) {
+        let mut state = self.lock();
+        state.start_at(offsets.end);
+        (state.min, state.floor, state.is_assumed) = (offsets.start, floor, true);
+    }
+
+    /// Removes the entries that [`Self::load`] would have removed. The caller has locked the files.
+    pub(super) fn cut_if_assumed(&self) -> Result<()> {
+        let Some(written) =
+            Some(self.lock()).filter(|state| state.is_assumed && !state.deleted).map(|state| state.written)
+        else {
+            return Ok(());
+        };
+        let cut = self.cut_files(&self.files()?, written)?;
+        let mut state = self.lock();
+        (state.is_assumed, state.files_changed) = (false, state.files_changed || cut);
+        Ok(())
+    }
+
     /// Reads the end of what was ever written to the file that begins with the offset `first`. The last entries may be empty.
     fn read_ending(&self, first: u64) -> Result<Ending> {
         let path = self.path_of(first);
@@ -243,6 +263,7 @@ impl ConsumeQueue {
             self.lock().seal(blocks);
             return Ok(());
         }
+        self.cut_if_assumed()?;
         let end = self.lock().max();
         loop {
             let (from, bytes) = {

@@ -80,6 +80,8 @@ struct State {
     synced: u64,
     /// True if files were made, cut or removed since the last sync.
     files_changed: bool,
+    /// The offsets are from the checkpoint, and the files may have stale entries behind `written`.
+    is_assumed: bool,
     /// True if entries came since the last flush.
     active: bool,
     /// Set when the queue's topic is deleted: nothing is written any more.
@@ -355,6 +357,11 @@ impl ConsumeQueue {
         Ok(state.written > state.synced || state.files_changed)
     }
 
+    /// Like [`Self::flush`], but keeps the unwritten entries in memory.
+    pub(crate) fn release_memory(&self) {
+        self.lock().release_memory();
+    }
+
     /// Syncs what [`ConsumeQueue::flush`] wrote.
     pub(crate) fn sync(&self) -> Result<()> {
         let (from, Unsynced { written, files_changed }) = {
@@ -438,6 +445,10 @@ impl ConsumeQueue {
             (state.min, state.max(), state.floor)
         };
         let first = if floor >= log_min { min } else { self.first_at_or_after(min, max, log_min)? };
+        if first == max {
+            // No checkpoint lists an empty queue, so the next start takes its end from the files.
+            self.cut_if_assumed()?;
+        }
         {
             let mut state = self.lock();
             (state.min, state.floor) = (first, state.floor.max(log_min));

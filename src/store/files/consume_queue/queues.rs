@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
@@ -21,6 +22,9 @@ const LOADERS_MAX: usize = 8;
 const TOPICS_PER_LOADER_MIN: usize = 128;
 /// A file of the light index is as large as this many files of a queue.
 const LIGHT_FILE_FACTOR: u64 = 40;
+
+/// The offsets of queues, and a position below which they have no record.
+pub(crate) type Assumed<'a> = HashMap<(&'a str, QueueId), (Range<u64>, PhysicalOffset)>;
 
 /// The next offset of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,6 +113,13 @@ impl ConsumeQueues {
         let topics = read_lock(&self.topics);
         let queues = topics.values().flatten().flatten().map(|queue| queue.lock());
         queues.filter(|state| state.written == 0 && !state.tail.is_empty()).count() as u64
+    }
+
+    /// Returns how many queues have entries that are not durable.
+    pub(crate) fn unsynced(&self) -> usize {
+        let topics = read_lock(&self.topics);
+        let queues = topics.values().flatten().flatten().map(|queue| queue.lock());
+        queues.filter(|state| state.synced < state.max()).count()
     }
 
     /// Returns all queues, in the order of topic and queue id.
@@ -233,10 +244,24 @@ impl ConsumeQueues {
 
     /// Opens every queue below the folder. Entries for records at or behind `end` are cut off.
     pub(crate) fn load(&self, end: PhysicalOffset, log_min: PhysicalOffset) -> Result<()> {
+        self.load_except(end, log_min, &Assumed::new())
+    }
+
+    /// Like [`Self::load`], but the files of `assumed` are opened on first use.
+    pub(crate) fn load_except(
+        &self,
+        end: PhysicalOffset,
+        log_min: PhysicalOffset,
+        assumed: &Assumed<'_>,
+    ) -> Result<()> {
         let load = |topic_folders: &[PathBuf]| {
             for topic_folder in topic_folders {
                 for (topic, id, _) in queues_in(&self.disk, topic_folder)? {
-                    self.get_or_create(topic.as_str(), id).load(end, log_min)?;
+                    let queue = self.get_or_create(topic.as_str(), id);
+                    match assumed.get(&(topic.as_str(), id)) {
+                        Some((offsets, floor)) => queue.assume(offsets.clone(), *floor),
+                        None => queue.load(end, log_min)?,
+                    }
                 }
             }
             Ok(())

@@ -1,6 +1,7 @@
 //! The Raft log through its public face: entries survive what a crash leaves of them, and only those that should.
 
 mod light_index;
+mod many_queues;
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
