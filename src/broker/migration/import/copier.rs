@@ -16,6 +16,7 @@ use tracing::info;
 use super::deletions::CopiedTopic;
 use super::error::{ImportError, Result, START_OVER};
 use super::orphans::Orphans;
+use super::prefetch::Taken;
 use super::reader::{Reader, check_extent, check_last, written_end};
 use super::survey::SourceQueues;
 use super::writer::Writer;
@@ -125,17 +126,35 @@ impl Copier {
         if is_buffered { self.refresh().await } else { Ok(()) }
     }
 
+    /// Looks ahead in the queues that have messages to copy.
+    pub(super) fn probe(&mut self, survey: &SourceQueues) {
+        for (queue @ (topic, queue_id), offsets) in
+            survey.queues.iter().filter(|((topic, _), _)| !topic.is_light())
+        {
+            let copied = self.topics.get(topic).and_then(|copied| copied.ends.get(queue_id));
+            let next = copied.map_or(offsets.start, |end| offsets.start.max(*end));
+            if next < offsets.end {
+                self.reader.prefetch.probe(queue, next, survey.since);
+            }
+        }
+    }
+
     /// Copies about `bytes_max` bytes. At the known end of the log, it waits for the commit.
     pub(super) async fn copy(&mut self, bytes_max: u64) -> Result<()> {
         let limit = self.position().saturating_add(bytes_max);
-        while let Some(bytes) = self.reader.next(self.extent.end).await? {
+        while let Some(Taken { bytes, served_at }) = self.reader.next(self.extent.end).await? {
             let record = Record::decode(&bytes).expect("the reader has decoded it");
             // The source's store may have been a replica's.
             if record.topic != system_topic::RAFT_LOG
-                && !self.is_orphan(&record).await?
+                && (served_at.is_some() || !self.is_orphan(&record).await?)
                 && let Some(offset) = self.enqueue(&record).await?
             {
                 self.writer.push(&record, bytes.clone(), offset).await?;
+                if let Some(served_at) = served_at
+                    && let Some(copied) = self.topics.get_mut(record.topic)
+                {
+                    copied.kept_until = copied.kept_until.max(served_at);
+                }
             }
             if (limit..self.extent.end).contains(&self.position()) {
                 return Ok(());
@@ -170,7 +189,8 @@ impl Copier {
         if let Some((topic, copied)) = self.topics.get_key_value(record.topic) {
             let end = copied.ends.get(&queue_id).copied();
             // The first message of a recreated topic can be in a queue that the deleted one never used.
-            if end.map_or(offset == 0, |end| offset != end) {
+            let may_be_first = offset == 0 && record.physical_offset.0 >= copied.kept_until;
+            if end.map_or(may_be_first, |end| offset != end) {
                 let topic = topic.clone();
                 // RocketMQ 4 drops the queues of its unlisted transaction topics whenever it deletes any topic.
                 let has_restarted = offset == 0
@@ -228,7 +248,10 @@ impl Copier {
             copied.ends.insert(queue_id, end);
             copied.below = below;
         } else {
-            self.topics.insert(Topic::new(topic), CopiedTopic { ends: [(queue_id, end)].into(), below });
+            self.topics.insert(
+                Topic::new(topic),
+                CopiedTopic { ends: [(queue_id, end)].into(), below, kept_until: 0 },
+            );
         }
     }
 

@@ -14,6 +14,8 @@ pub(super) struct CopiedTopic {
     pub(super) ends: BTreeMap<QueueId, u64>,
     /// The source positions of its messages are below this one, and those of later messages are not.
     pub(super) below: u64,
+    /// The source still served one of its messages when its log had reached this position, so no earlier record is of a successor.
+    pub(super) kept_until: u64,
 }
 
 impl CopiedTopic {

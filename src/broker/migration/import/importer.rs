@@ -304,6 +304,9 @@ impl Importer {
             true => Some(SourceQueues::fetch(&self.context, &source, &tables).await?),
             false => None,
         };
+        if let Some(survey) = &survey {
+            run.copier.probe(survey);
+        }
         run.next_report = Instant::now() + TABLES_INTERVAL.max(started.elapsed() * TABLES_PAUSE_FACTOR);
         run.copier.refresh().await?;
         Ok(Report { tables, survey, end: run.copier.extent.end })

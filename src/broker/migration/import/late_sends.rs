@@ -17,6 +17,7 @@ use quorate_store::Draft;
 use tracing::warn;
 
 use super::error::{ImportError, Result};
+use super::prefetch::Taken;
 use super::reader::{Reader, check_last};
 use crate::context::Context;
 use crate::migration::calls::members::{Members, security};
@@ -87,7 +88,7 @@ async fn follow_master(context: &Context, permit: LeaderPermit, migration: &Migr
         };
         let mut copied = 0;
         while reader.position() < progress.position + STEP_BYTES
-            && let Some(bytes) = reader.next(end).await?
+            && let Some(Taken { bytes, .. }) = reader.next(end).await?
         {
             let record = Record::decode(&bytes).expect("the reader has decoded it");
             if is_send(&record, context.metadata.import().copied().map_or(0, |copied| copied.end)) {

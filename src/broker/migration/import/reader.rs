@@ -7,7 +7,7 @@ use quorate_base::message::{BLANK_MAGIC, Record, crc32};
 use quorate_metadata::import::CopiedLog;
 
 use super::error::{ImportError, Result, START_OVER};
-use super::prefetch::Prefetch;
+use super::prefetch::{Prefetch, Taken};
 use crate::migration::calls::source::{Extent, Source};
 
 /// What DLedger stores before each record; see `store/migration/dledger.rs`.
@@ -18,7 +18,7 @@ const BATCH_GROWTH_MAX: u64 = 8;
 #[derive(Debug)]
 pub(super) struct Reader {
     source: Arc<Source>,
-    prefetch: Prefetch,
+    pub(super) prefetch: Prefetch,
     /// Everything below has been returned.
     position: u64,
     /// The bytes before each record. A DLedger log can start with ordinary segments.
@@ -35,16 +35,16 @@ impl Reader {
     }
 
     /// Returns the next record below `end`, which the log has reached.
-    pub(super) async fn next(&mut self, end: u64) -> Result<Option<Bytes>> {
+    pub(super) async fn next(&mut self, end: u64) -> Result<Option<Taken>> {
         while self.position < end {
             let at = self.position + self.head_bytes;
-            let bytes = match self.prefetch.take(at, end).await? {
-                None => self.request(at, end).await?,
+            let taken = match self.prefetch.take(at, end).await? {
+                None => self.request(at, end).await?.map(|bytes| Taken { bytes, served_at: None }),
                 cached => cached,
             };
-            if let Some(bytes) = bytes {
-                self.position = at + bytes.len() as u64;
-                return Ok(Some(bytes));
+            if let Some(taken) = taken {
+                self.position = at + taken.bytes.len() as u64;
+                return Ok(Some(taken));
             }
         }
         Ok(None)
