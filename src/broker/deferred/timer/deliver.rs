@@ -8,7 +8,7 @@ use quorate_base::message::{Record, key};
 use quorate_base::model::{QueueId, Topic, system_topic};
 use quorate_metadata::MetadataCommand;
 use quorate_replication::{self as replication, LeaderPermit};
-use quorate_store::Draft;
+use quorate_store::{Draft, ReadLimits};
 use tracing::trace;
 
 use super::load::load;
@@ -26,7 +26,7 @@ use crate::stats::MessageType;
 use crate::tasks::IDLE;
 
 /// The pause after a search for messages that may overtake, as a multiple of its duration. It visits every due message.
-const SEARCH_PAUSE_FACTOR: u32 = 3;
+const SEARCH_PAUSE_FACTOR: u32 = 9;
 
 impl Task {
     /// Delivers one batch of the topics that would wait behind the next batches.
@@ -123,13 +123,15 @@ fn items(
     uncertain_until_ms: i64,
 ) -> Result<Vec<(Timer, Option<Draft>)>, Error> {
     let mut items = Vec::with_capacity(due.len());
-    let mut bytes = 0;
-    for timer in due {
+    let (mut bytes, mut ahead) = (0, Vec::new().into_iter());
+    for (number, &timer) in due.iter().enumerate() {
         if bytes >= batch_bytes(deferred) {
             break;
         }
-        let stored =
-            deferred.context.own_record(&Topic::new(system_topic::TIMER), QueueId(0), timer.offset)?;
+        if ahead.len() == 0 {
+            ahead = read_run(deferred, &due[number..], batch_bytes(deferred) - bytes)?.into_iter();
+        }
+        let stored = ahead.next();
         let record = stored.as_deref().and_then(|bytes| Record::decode(bytes).ok());
         if record.is_some_and(|record| {
             schedule::not_before_ms(&record, timer.due_ms) > deferred.context.delivery_now_ms()
@@ -141,6 +143,23 @@ fn items(
         items.push((timer, draft));
     }
     Ok(items)
+}
+
+/// Reads the records of the first timers that follow each other in the queue, as those of a burst do. Returns none if the first one is gone.
+fn read_run(deferred: &Deferred, due: &[Timer], bytes_max: usize) -> Result<Vec<Bytes>, Error> {
+    let (context, topic, first) = (&deferred.context, Topic::new(system_topic::TIMER), due[0].offset);
+    let count =
+        due.iter().zip(0..).take_while(|(timer, distance)| timer.offset == first.plus(*distance)).count();
+    if count > 1
+        && let Ok(read) =
+            context.store().read_copies(&topic, QueueId(0), first, ReadLimits::same(count, bytes_max as u64))
+        && read.count > 0
+        && read.next == first.plus(read.count as u64)
+    {
+        return Ok(read.records);
+    }
+    // A gap or a corrupt record concerns only its own timer.
+    Ok(Vec::from_iter(context.own_record(&topic, QueueId(0), first)?))
 }
 
 /// Returns `None` if the message is recalled, already delivered or undeliverable.

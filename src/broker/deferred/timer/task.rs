@@ -14,7 +14,7 @@ use crate::deferred::state::Deferred;
 use crate::error::Error;
 
 /// The most messages in one batch, which is one log entry.
-pub(super) const BATCH_COUNT: usize = 256;
+pub(super) const BATCH_COUNT: usize = 1024;
 /// The size at which a batch ends.
 const BATCH_BYTES: usize = 1 << 20;
 
