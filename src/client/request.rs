@@ -118,6 +118,8 @@ requests! {
 requests! {
     send_message = SendMessageV2 header(SendMessageHeaderV2) body(Vec<u8>)
         results(FlushDiskTimeout, FlushSlaveTimeout, SlaveNotAvailable) => sent(Sent);
+    send_batch_message = SendBatchMessage header(SendMessageHeaderV2) body(Vec<u8>)
+        results(FlushDiskTimeout, FlushSlaveTimeout, SlaveNotAvailable) => sent(Sent);
     pull_message = PullMessage header(PullMessageRequestHeader)
         results(PullNotFound, PullRetryImmediately, PullOffsetMoved) => pulled(Pulled);
     pop_message = PopMessage header(PopMessageRequestHeader) results(PullNotFound, PollingTimeout)

@@ -204,6 +204,40 @@ fn impossible_faults_are_rejected_and_servers_have_none() {
 }
 
 #[test]
+fn produce_splits_a_batch_that_is_too_large_and_names_the_lines_that_it_has_not_stored() {
+    let script = r#"(seq 3000; head -c 9000 /dev/zero | tr '\0' x; echo; seq 3002 3010) >lines
+        $0 produce T <lines 2>&1 >sent | cut -d : -f 2
+        $0 consume T --no-follow >stored; seq 3000 | cmp - stored; wc -l <sent
+        seq 2000 | $0 produce Later -p TIMER_DELAY_MS=1000 | grep -c Scheduled
+        $0 consume Later --count 2000 | sort -n >stored; seq 2000 | cmp - stored
+        $0 consume T --no-follow --group G >stored; seq 3000 | cmp - stored
+        $0 consume T --no-follow --group G"#;
+    let output =
+        up(&tempfile::tempdir().unwrap(), "--replicas 1 maxMessageSize=8192", script).output().unwrap();
+    assert_exit(&output, 0);
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let [error, "3000", "2000"] = Vec::from_iter(printed.lines())[..] else { panic!("{printed}") };
+    assert!(error.contains(" 3001 ") && error.contains("not acknowledged, and no line after 30"), "{error}");
+}
+
+#[test]
+fn keyed_lines_keep_their_order_in_batches_while_leaders_fail() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = "--groups 2 --chaos=kill,transfer --interval 2 --seed 1 raftLeaderWaitMs=5000";
+    let script = r#"$0 mqadmin updateTopic -c DefaultCluster -t T >&2
+        (n=0; until [ -e stop ]; do seq $((n + 1)) $((n += 300)); sleep 0.1; done) | sed -u 's/.*\(.\)$/\1:&/' | tee lines |
+            $0 produce T --key-separator : >/dev/null
+        $0 consume T --no-follow | sed 's/.*\(.\)$/\1:&/' | sort -s -t : -k 1,1 >stored
+        sort -s -t : -k 1,1 lines | cmp - stored"#;
+    let mut process = ChildProcess::start("up", &mut up(&directory, options, script));
+    for kind in ["kill", "transfer"] {
+        process.wait_for_line(&format!(" s  {kind} n"), WITHIN);
+    }
+    Disk::real().replace(&directory.path().join("stop"), b"").unwrap();
+    assert!(process.wait().success(), "{}", process.output());
+}
+
+#[test]
 fn three_secured_groups_lose_no_line_while_their_leaders_fail() {
     let directory = tempfile::tempdir().unwrap();
     let options =

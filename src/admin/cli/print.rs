@@ -211,10 +211,8 @@ async fn read(
         let Some(Pulled { code, next, messages, .. }) = out.or_problem(pulled) else { break };
         match code {
             ResponseCode::Success => {
-                for message in messages {
-                    visit(out, message)?;
-                    count += 1;
-                }
+                count += i64::try_from(messages.len())?;
+                out.in_one_write(|out| messages.into_iter().try_for_each(|message| visit(out, message)))?;
             }
             ResponseCode::PullRetryImmediately => {
                 out.line(format_args!("{name} no matched msg. status=NO_MATCHED_MSG, offset={next}"))?;

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{HumanDuration, ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_base::env::Clock;
 
 /// Between two lines about the progress.
@@ -40,15 +40,15 @@ pub(super) fn messages(total: u64) -> impl FnMut(u64) {
 }
 
 fn reporter(bar: ProgressBar, line: impl Fn(u64) -> String) -> impl FnMut(u64) {
-    let bar = io::stderr().is_terminal().then_some(bar);
-    let clock = Clock::system();
+    let (clock, is_terminal) = (Clock::system(), io::stderr().is_terminal());
     let mut told = None;
     move |read| {
-        if let Some(bar) = &bar {
-            bar.set_position(read);
-        } else if told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
-            told = Some(clock.instant());
-            let _ = writeln!(io::stderr(), "{}", line(read));
+        bar.set_position(read);
+        if !is_terminal && told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
+            // The first line comes before the speed is known.
+            let left =
+                told.replace(clock.instant()).map(|_| format!(", about {} left", HumanDuration(bar.eta())));
+            let _ = writeln!(io::stderr(), "{}{}", line(read), left.unwrap_or_default());
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::ops::topic::consumer_groups;
 use crate::program::{Output, front};
 
 /// The number of topics that are queried concurrently.
-const CONCURRENT_TOPICS: usize = 16;
+const CONCURRENT_TOPICS: usize = 128;
 pub(super) const TOPIC_PUT_NUMS: &str = "TOPIC_PUT_NUMS";
 const GROUP_GET_NUMS: &str = "GROUP_GET_NUMS";
 

@@ -1,8 +1,7 @@
 //! `quorate consume`.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,22 +9,25 @@ use anyhow::{Result, bail};
 use clap::Parser;
 use jiff::{Span, SpanRelativeTo};
 use quorate_base::env::{Clock, Escaped, report_error};
-use quorate_base::message::key;
-use quorate_base::model::{Group, MessageQueue, Topic};
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::ResponseCode;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::group::Member;
+use super::reader::{POLL, Position, Reader, has_tag};
 use super::target::{Target, retry};
-use crate::client::{Session, is_refused};
-use crate::ops::queue::Queue;
+use crate::client::is_refused;
 use crate::ops::record::Stored;
 use crate::ops::time;
+use crate::ops::window::Window;
 use crate::program::{escape, run_program};
 
-/// How often the route and the idle queues are read.
-const POLL: Duration = Duration::from_millis(250);
+const ROUTE_INTERVAL: Duration = Duration::from_secs(1);
+/// The most messages that a member has received and not acknowledged.
+const UNACKNOWLEDGED_MAX: usize = 512;
 
 /// Print the messages of a topic, one per line, and follow it. Without --group, no consumer group's offsets change
 #[derive(Debug, Parser)]
@@ -55,13 +57,6 @@ struct Options {
     /// Print each message with all its fields as a line of JSON
     #[arg(long, conflicts_with = "verbose")]
     json: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Position {
-    Start,
-    End,
-    Time(i64),
 }
 
 fn position(text: &str) -> Result<Position, String> {
@@ -96,205 +91,187 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 
 async fn run(options: Options) -> Result<()> {
     let (session, topic) = (options.target.connect().await?, Topic::new(&options.target.topic));
-    if let Some(group) = &options.group {
-        let starts_at_end = match options.from {
-            Position::Time(_) => {
-                bail!("a group starts at the start or the end; move it with mqadmin resetOffsetByTime")
-            }
-            from => matches!(from, Position::End),
-        };
-        let (group, tags) = (Group::new(group), options.tag.trim());
-        return consume_in_group(
-            &options,
-            &Member { session: &session, group, topic: &topic, tags, starts_at_end },
-        )
-        .await;
-    }
-    let mut reader =
-        Reader { from: options.from, options: &options, session, topic, cursors: BTreeMap::new() };
-    let (mut left, mut has_waited) = (options.count.unwrap_or(u64::MAX), false);
+    let (mut printer, tags) = (Printer::new(&options), options.tag.trim());
+    let Some(group) = &options.group else {
+        return read(&mut Reader::new(&session, &topic, tags, options.from), &mut printer).await;
+    };
+    let starts_at_end = match options.from {
+        Position::Time(_) => {
+            bail!("a group starts at the start or the end; move it with mqadmin resetOffsetByTime")
+        }
+        from => matches!(from, Position::End),
+    };
+    let member = Member { session: &session, group: Group::new(group), topic: &topic, tags, starts_at_end };
+    consume_in_group(&member, &mut printer).await
+}
+
+async fn read(reader: &mut Reader<'_>, printer: &mut Printer<'_>) -> Result<()> {
+    let (mut is_stale, mut next_route) = (true, Instant::now());
     loop {
-        match retry(async |_| reader.refresh().await).await {
-            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) && !options.no_follow => {
-                if !std::mem::replace(&mut has_waited, true) {
-                    report_error(format_args!("Topic {} does not exist; waiting for it.", reader.topic));
+        if is_stale || next_route <= Instant::now() {
+            if printer
+                .unless_missing(retry(async |is_repeat| reader.refresh(is_stale || is_repeat).await).await)?
+                .is_none()
+            {
+                reader.clear();
+                sleep_until(Instant::now() + POLL).await;
+                printer.check_open()?;
+                continue;
+            }
+            next_route = Instant::now() + ROUTE_INTERVAL;
+        }
+        let fill = async |reader: &mut Reader<'_>| {
+            retry(async |is_repeat| {
+                if is_repeat {
+                    reader.refresh(true).await?;
                 }
-                reader.cursors.clear();
+                reader.fill().await
+            })
+            .await
+        };
+        while fill(reader).await? {
+            for (broker_name, record) in reader.drain() {
+                printer.print(broker_name, &Record::decode(&record)?)?;
+                if printer.left == 0 {
+                    return Ok(printer.out.flush()?);
+                }
             }
-            refreshed => refreshed?,
+            printer.out.flush()?;
         }
-        // All messages of a queue that appears later are new.
-        if matches!(reader.from, Position::End) {
-            reader.from = Position::Start;
-        }
-        let next_poll = Instant::now() + POLL;
-        while let Some((broker_name, message)) = retry(async |is_repeat| reader.next(is_repeat).await).await?
-        {
-            print(&options, &broker_name, &message)?;
-            left -= 1;
-            if left == 0 {
-                return Ok(());
-            }
-        }
-        if options.no_follow {
+        if printer.options.no_follow {
             return Ok(());
         }
-        idle_until(next_poll).await?;
+        is_stale = reader.wait(Instant::now() + POLL).await?;
+        printer.check_open()?;
     }
 }
 
-async fn consume_in_group(options: &Options, member: &Member<'_>) -> Result<()> {
-    let (mut left, mut has_waited, mut round) = (options.count.unwrap_or(u64::MAX), false, 0);
-    loop {
-        let (next_poll, mut is_idle) = (Instant::now() + POLL, true);
+async fn consume_in_group(member: &Member<'_>, printer: &mut Printer<'_>) -> Result<()> {
+    let (mut window, mut is_idle) = (Window::new(UNACKNOWLEDGED_MAX), false);
+    for round in 0.. {
+        let (next_poll, wanted) = (Instant::now() + POLL, printer.left.min(window.size() as u64));
         let pop = async |_| {
             let mut groups = member.session.route(member.topic).await?.broker_datas;
             // No broker group's backlog may starve the others.
-            let first = round % groups.len().max(1);
-            groups.rotate_left(first);
+            let count = groups.len().max(1);
+            groups.rotate_left(round % count);
+            let hold = if is_idle { POLL.div_f64(count as f64) } else { Duration::ZERO };
             for brokers in groups {
-                let popped = member.pop(&brokers, left).await?;
+                let popped = member.pop(&brokers, wanted, hold).await?;
                 if !popped.is_empty() {
                     return Ok(Some((brokers, popped)));
                 }
             }
             Ok(None)
         };
-        match retry(pop).await {
-            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) && !options.no_follow => {
-                if !std::mem::replace(&mut has_waited, true) {
-                    report_error(format_args!("Topic {} does not exist; waiting for it.", member.topic));
-                }
-            }
-            popped => {
-                if let Some((brokers, messages)) = popped? {
-                    for (message, ack) in messages {
-                        if has_tag(&message, member.tags) {
-                            print(options, &brokers.broker_name, &message)?;
-                            left = left.saturating_sub(1);
-                        }
-                        member.ack(&brokers, &ack).await?;
+        let popped = printer.unless_missing(retry(pop).await)?.flatten();
+        is_idle = popped.is_none();
+        if let Some((brokers, messages)) = popped {
+            let consumed = async {
+                for (record, _) in &messages {
+                    let record = Record::decode(record)?;
+                    if has_tag(record.properties(), member.tags) {
+                        printer.print(&brokers.broker_name, &record)?;
                     }
-                    is_idle = false;
                 }
-            }
-        }
-        round += 1;
-        if left == 0 || (is_idle && options.no_follow) {
-            return Ok(());
-        } else if is_idle {
-            idle_until(next_poll).await?;
-        }
-    }
-}
-
-/// Fails if the reader of the output has exited, which an idle topic would otherwise never show.
-async fn idle_until(time: Instant) -> io::Result<()> {
-    sleep_until(time).await;
-    let stdout = io::stdout();
-    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
-    let is_closed = poll(&mut polled, Some(&Timespec::default())).is_ok()
-        && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
-    if is_closed { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
-}
-
-/// Brokers compare only the hashes of tags.
-fn has_tag(message: &Stored, tags: &str) -> bool {
-    tags == "*" || tags.split("||").any(|tag| Some(tag.trim()) == message.property(key::TAGS))
-}
-
-struct Cursor {
-    queue: Queue,
-    next: i64,
-    /// The end of the queue at the last refresh.
-    end: i64,
-    pulled: VecDeque<Stored>,
-}
-
-struct Reader<'a> {
-    options: &'a Options,
-    session: Session,
-    topic: Topic,
-    from: Position,
-    cursors: BTreeMap<MessageQueue, Cursor>,
-}
-
-impl Reader<'_> {
-    /// Reads the route and the ends of its queues.
-    async fn refresh(&mut self) -> Result<()> {
-        for queue in Queue::readable(&self.session.route(&self.topic).await?, &self.topic) {
-            let end = queue.max_offset(&self.session).await?;
-            if let Some(cursor) = self.cursors.get_mut(&queue.name) {
-                // The broker decides whether a shorter queue was recreated or only lags.
-                if end < cursor.next {
-                    let pulled = queue.pull(&self.session, cursor.next, i64::MAX, "*").await?;
-                    cursor.next = cursor.next.min(pulled.next);
-                }
-                (cursor.queue, cursor.end) = (queue, end);
-                continue;
-            }
-            let next = match self.from {
-                Position::Start => queue.bounds(&self.session, None, None).await?.0.max(0),
-                Position::End => end,
-                Position::Time(time) => queue.offset_at(&self.session, time).await?,
+                printer.out.flush()?;
+                member.ack(&brokers, messages.iter().map(|(_, ack)| ack)).await
             };
-            self.cursors.insert(queue.name.clone(), Cursor { queue, next, end, pulled: VecDeque::new() });
+            window.round(messages.len(), consumed).await?;
         }
-        Ok(())
+        if printer.left == 0 || (is_idle && printer.options.no_follow) {
+            break;
+        } else if is_idle {
+            sleep_until(next_poll).await;
+            printer.check_open()?;
+        }
     }
-
-    /// Returns the oldest message before those ends, with the name of its broker group.
-    async fn next(&mut self, is_repeat: bool) -> Result<Option<(String, Stored)>> {
-        if is_repeat {
-            self.refresh().await?;
-        }
-        let tags = self.options.tag.trim();
-        for cursor in self.cursors.values_mut() {
-            while cursor.pulled.is_empty() && cursor.next < cursor.end {
-                let pulled = cursor.queue.pull(&self.session, cursor.next, cursor.end, tags).await?;
-                anyhow::ensure!(
-                    pulled.next != cursor.next,
-                    "{} does not have offset {} yet",
-                    pulled.address,
-                    cursor.next
-                );
-                cursor.next = pulled.next.min(cursor.end);
-                cursor.pulled.extend(pulled.messages.into_iter().filter(|message| has_tag(message, tags)));
-            }
-        }
-        let ready = self.cursors.values_mut().filter(|cursor| !cursor.pulled.is_empty());
-        let oldest = ready.min_by_key(|cursor| cursor.pulled[0].store_timestamp);
-        Ok(oldest
-            .and_then(|cursor| Some((cursor.queue.name.broker_name.clone(), cursor.pulled.pop_front()?))))
-    }
+    Ok(())
 }
 
-/// A pipe gets the body unchanged, and a terminal gets its control characters escaped.
-fn print(options: &Options, broker_name: &str, message: &Stored) -> Result<()> {
-    let mut out = io::stdout().lock();
-    if options.json {
-        let mut fields = serde_json::to_value(message)?;
-        fields["brokerName"] = broker_name.into();
-        return Ok(writeln!(out, "{}", Escaped(fields))?);
-    }
-    if options.verbose {
-        let Stored { queue_id, queue_offset, store_timestamp, .. } = message;
-        write!(
-            out,
-            "{}  {}/{queue_id}@{queue_offset}  ",
-            time::describe(*store_timestamp),
-            Escaped(broker_name)
-        )?;
-        for (label, name) in [("tag", key::TAGS), ("keys", key::KEYS)] {
-            if let Some(value) = message.property(name) {
-                write!(out, "{label}={}  ", Escaped(value))?;
-            }
+struct Printer<'a> {
+    options: &'a Options,
+    out: BufWriter<StdoutLock<'static>>,
+    is_terminal: bool,
+    /// How many more messages are wanted.
+    left: u64,
+    has_waited: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Fields<'a> {
+    broker_name: &'a str,
+    #[serde(flatten)]
+    message: Stored,
+}
+
+impl<'a> Printer<'a> {
+    fn new(options: &'a Options) -> Self {
+        let (out, left) = (io::stdout().lock(), options.count.unwrap_or(u64::MAX));
+        Self {
+            options,
+            is_terminal: out.is_terminal(),
+            out: BufWriter::with_capacity(64 << 10, out),
+            left,
+            has_waited: false,
         }
     }
-    if out.is_terminal() {
-        out.write_all(escape(&String::from_utf8_lossy(&message.bytes)).as_bytes())?;
-    } else {
-        out.write_all(&message.bytes)?;
+
+    /// Returns `None` if the topic does not exist, and the command waits for it.
+    fn unless_missing<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) && !self.options.no_follow => {
+                if !std::mem::replace(&mut self.has_waited, true) {
+                    report_error(format_args!(
+                        "Topic {} does not exist; waiting for it.",
+                        self.options.target.topic
+                    ));
+                }
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
     }
-    Ok(writeln!(out)?)
+
+    /// Fails if the reader of the output has exited, which an idle topic would otherwise never show.
+    fn check_open(&self) -> io::Result<()> {
+        let mut polled = [PollFd::new(self.out.get_ref(), PollFlags::empty())];
+        let is_closed = poll(&mut polled, Some(&Timespec::default())).is_ok()
+            && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
+        if is_closed { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+    }
+
+    /// A pipe gets the body unchanged, and a terminal gets its control characters escaped.
+    fn print(&mut self, broker_name: &str, record: &Record<'_>) -> Result<()> {
+        let out = &mut self.out;
+        self.left = self.left.saturating_sub(1);
+        if self.options.json {
+            let fields = serde_json::to_string(&Fields { broker_name, message: Stored::of(record) })?;
+            return Ok(writeln!(out, "{}", Escaped(fields))?);
+        }
+        if self.options.verbose {
+            let Record { queue_id, queue_offset, store_timestamp, .. } = record;
+            write!(
+                out,
+                "{}  {}/{queue_id}@{queue_offset}  ",
+                time::describe(*store_timestamp),
+                Escaped(broker_name)
+            )?;
+            for (label, name) in [("tag", key::TAGS), ("keys", key::KEYS)] {
+                if let Some(value) = record.properties().get(name) {
+                    write!(out, "{label}={}  ", Escaped(value))?;
+                }
+            }
+        }
+        // A body that cannot be decompressed is shown as it is stored.
+        let decompressed = record.decompressed_body().ok().flatten();
+        let body = decompressed.as_deref().unwrap_or(record.body);
+        if self.is_terminal {
+            out.write_all(escape(&String::from_utf8_lossy(body)).as_bytes())?;
+        } else {
+            out.write_all(body)?;
+        }
+        Ok(out.write_all(b"\n")?)
+    }
 }

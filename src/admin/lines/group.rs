@@ -1,8 +1,12 @@
 //! Receives messages as a member of a consumer group. It pops, so members need no rebalance.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
 use quorate_base::env::Clock;
-use quorate_base::message::key;
+use quorate_base::message::{Record, key, records};
 use quorate_base::model::{Group, Topic};
 use quorate_client::request;
 use quorate_client::response::WithBody;
@@ -13,11 +17,15 @@ use quorate_protocol::remoting::header::{
 
 use super::target::retry;
 use crate::client::Session;
-use crate::ops::record::Stored;
+use crate::ops::window::pipelined;
 
 /// After this time, the group receives a message again that a member has not acknowledged.
 const INVISIBLE_MS: i64 = 30_000;
-const BATCH: u64 = 16;
+/// The most that brokers return for one request.
+const BATCH: u64 = 32;
+
+/// A record and its acknowledgement.
+type Popped = (Bytes, AckMessageRequestHeader);
 
 pub(super) struct Member<'a> {
     pub(super) session: &'a Session,
@@ -29,19 +37,33 @@ pub(super) struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// Returns at most `count` messages of a broker group, each with its acknowledgement.
-    pub(super) async fn pop(
-        &self,
-        brokers: &BrokerData,
-        count: u64,
-    ) -> Result<Vec<(Stored, AckMessageRequestHeader)>> {
+    /// Returns at most `count` messages of a broker group. The broker waits for the first one for up to `hold`.
+    pub(super) async fn pop(&self, brokers: &BrokerData, count: u64, hold: Duration) -> Result<Vec<Popped>> {
+        if !hold.is_zero() {
+            return self.pop_batch(brokers, count, hold).await;
+        }
+        let rests = (1..=count).rev().step_by(BATCH as usize);
+        let (mut popped, mut failure) = (Vec::new(), None);
+        for result in pipelined(rests.map(|rest| self.pop_batch(brokers, rest, hold))).await {
+            match result {
+                Ok(mut batch) => popped.append(&mut batch),
+                Err(error) => failure = Some(error),
+            }
+        }
+        // Concurrent requests reach a queue in any order.
+        popped.sort_by_key(|(_, ack)| (ack.queue_id, ack.offset));
+        // The messages of the other requests would stay invisible.
+        failure.filter(|_| popped.is_empty()).map_or(Ok(popped), Err)
+    }
+
+    async fn pop_batch(&self, brokers: &BrokerData, count: u64, hold: Duration) -> Result<Vec<Popped>> {
         let request = request::pop_message(&PopMessageRequestHeader {
             consumer_group: self.group.clone(),
             topic: self.topic.clone(),
             queue_id: -1,
             max_msg_nums: i32::try_from(count.min(BATCH))?,
             invisible_time: INVISIBLE_MS,
-            poll_time: 0,
+            poll_time: hold.as_millis().try_into()?,
             born_time: Clock::system().now_ms(),
             init_mode: self.starts_at_end.into(),
             exp_type: Some("TAG".into()),
@@ -52,23 +74,32 @@ impl Member<'_> {
         let Some(WithBody { header, body }) = self.session.ask_group(brokers, &request).await?.1 else {
             return Ok(Vec::new());
         };
-        let with_ack = |message: Stored| {
-            let ack = self.ack_of(&message, &header, &brokers.broker_name);
-            Ok((message, ack.context("the broker returned a message without a receipt")?))
+        let mut rest = body.clone();
+        let with_ack = |record: Record<'_>| {
+            let ack = self.ack_of(&record, &header, &brokers.broker_name);
+            Ok((
+                rest.split_to(record.total_size),
+                ack.context("the broker returned a message without a receipt")?,
+            ))
         };
-        Stored::decode_all(&body)?.into_iter().map(with_ack).collect()
+        records(&body)
+            .collect::<Result<Vec<_>, _>>()
+            .context("decode a message")?
+            .into_iter()
+            .map(with_ack)
+            .collect()
     }
 
     /// A receipt is `START POP_TIME INVISIBLE REVIVE_QUEUE RETRY_FLAG BROKER QUEUE OFFSET`. Only retries come with theirs.
     fn ack_of(
         &self,
-        message: &Stored,
+        message: &Record<'_>,
         header: &PopMessageResponseHeader,
         broker_name: &str,
     ) -> Option<AckMessageRequestHeader> {
         let PopMessageResponseHeader { pop_time, invisible_time, revive_qid, start_offset_info, .. } = header;
         let (id, offset) = (message.queue_id, message.queue_offset);
-        let receipt = message.property(key::POP_CK).map(str::to_owned).or_else(|| {
+        let receipt = message.properties().get(key::POP_CK).map(str::to_owned).or_else(|| {
             let start = start_offset_info
                 .as_ref()?
                 .split(';')
@@ -92,7 +123,16 @@ impl Member<'_> {
         })
     }
 
-    pub(super) async fn ack(&self, brokers: &BrokerData, ack: &AckMessageRequestHeader) -> Result<()> {
+    /// Brokers commit the acknowledgements that arrive together in one record.
+    pub(super) async fn ack(
+        &self,
+        brokers: &BrokerData,
+        acks: impl Iterator<Item = &AckMessageRequestHeader>,
+    ) -> Result<()> {
+        try_join_all(acks.map(|ack| self.ack_one(brokers, ack))).await.map(drop)
+    }
+
+    async fn ack_one(&self, brokers: &BrokerData, ack: &AckMessageRequestHeader) -> Result<()> {
         let request = request::ack_message(ack);
         retry(async |is_repeat| match is_repeat {
             true => {

@@ -4,4 +4,6 @@ pub mod consume;
 mod group;
 mod input;
 pub mod produce;
+mod reader;
+mod sender;
 mod target;

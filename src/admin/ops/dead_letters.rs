@@ -16,7 +16,7 @@ use quorate_base::message::{OffsetMessageId, key};
 use quorate_base::model::{Group, Topic, system_topic};
 use quorate_client::request;
 use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::BrokerData;
+use quorate_protocol::remoting::body::{BrokerData, Redelivered};
 use quorate_protocol::remoting::header::idempotence::SEND_ID;
 use quorate_protocol::remoting::header::{
     ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, LOCAL_ONLY, ViewMessageRequestHeader,
@@ -27,6 +27,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use super::message::Query;
 use super::queue::Queue;
 use super::record::Stored;
+use super::window::{Window, pipelined};
 use crate::client::{CALL_TIMEOUT, Session, is_refused, master};
 
 /// The shortest delay that a send-back request can specify. Current brokers redeliver a dead letter without it.
@@ -36,6 +37,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum number of messages that brokers return for a key.
 const QUERY_MAX: i32 = 64;
+/// The most dead letters that are redelivered together, and the size at which no more are added.
+const ROUND_LETTERS: usize = 256;
+const ROUND_BYTES: usize = 4 << 20;
 
 /// Which dead letters an operation applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,10 +143,9 @@ pub(crate) async fn are_redelivered(session: &Session, group: &Group, broker_nam
     let is_readable = !sources.is_empty();
     for mut source in sources {
         while let Some(batch) = source.next(session).await? {
-            for letter in &batch {
-                if !has_copy(session, &source.queue.brokers, group, letter).await? {
-                    return Ok(false);
-                }
+            let copies = batch.iter().map(|letter| has_copy(session, &source.queue.brokers, group, letter));
+            if try_join_all(copies).await?.contains(&false) {
+                return Ok(false);
             }
         }
     }
@@ -177,8 +180,16 @@ pub(crate) async fn redeliver(
     });
     progress(0, total);
     for mut source in sources {
+        let mut window = Window::new(ROUND_LETTERS);
         loop {
-            match redeliver_batch(session, group, &mut source, pace.as_mut(), &mut result).await {
+            let count = window.size();
+            match window
+                .round(
+                    count,
+                    redeliver_round(session, group, (&mut source, count), pace.as_mut(), &mut result),
+                )
+                .await
+            {
                 Ok(true) => progress(result.processed(), total),
                 Ok(false) => break,
                 Err(error) => {
@@ -193,32 +204,47 @@ pub(crate) async fn redeliver(
 }
 
 /// Returns false if the source has no more dead letters.
-async fn redeliver_batch(
+async fn redeliver_round(
     session: &Session,
     group: &Group,
-    source: &mut Source,
+    (source, count): (&mut Source, usize),
     mut pace: Option<&mut Interval>,
     result: &mut Redelivery,
 ) -> Result<bool> {
-    let Some(batch) = source.next(session).await? else { return Ok(false) };
+    let mut letters: Vec<Stored> = Vec::new();
+    while letters.len() < count
+        && letters.iter().map(|letter| letter.bytes.len()).sum::<usize>() < ROUND_BYTES
+        && let Some(mut batch) = source.next(session).await?
+    {
+        letters.append(&mut batch);
+    }
+    let Some(first) = letters.first() else { return Ok(false) };
     let brokers = &source.queue.brokers;
-    let states = try_join_all(batch.iter().map(|letter| state(session, brokers, group, letter))).await?;
-    let (mut sent, mut failure) = (Vec::new(), None);
-    // One at a time, so that the copies keep the order of the dead letters.
-    for (letter, state) in batch.iter().zip(states) {
-        if let (State::Dead, Some(pace)) = (&state, &mut pace) {
-            pace.tick().await;
-        }
+    let keeps_order = recorded(session, brokers, first).await?.keeps_order;
+    let states = try_join_all(letters.iter().map(|letter| state(session, brokers, group, letter))).await?;
+    let (mut dead, mut sent, mut failure) = (Vec::new(), Vec::new(), None);
+    for (letter, state) in letters.iter().zip(states) {
         match state {
             State::Redelivered => result.already_redelivered += 1,
             State::NotIndexed => result.not_indexed += 1,
-            State::Dead => match send_back(session, brokers, group, letter).await {
-                Ok(()) => sent.push(letter),
-                Err(error) => {
-                    failure = Some(error);
-                    break;
-                }
-            },
+            State::Dead => dead.push(letter),
+        }
+    }
+    // The copies must keep the order of the dead letters.
+    for together in dead.chunks(if keeps_order && pace.is_none() { ROUND_LETTERS } else { 1 }) {
+        if let Some(pace) = &mut pace {
+            pace.tick().await;
+        }
+        let results =
+            pipelined(together.iter().map(|letter| send_back(session, brokers, group, letter))).await;
+        for (letter, result) in together.iter().zip(results) {
+            match result {
+                Ok(()) => sent.push(*letter),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        if failure.is_some() {
+            break;
         }
     }
     for copied in join_all(sent.into_iter().map(|letter| confirm(session, brokers, group, letter))).await {
@@ -243,28 +269,27 @@ async fn state(session: &Session, brokers: &BrokerData, group: &Group, letter: &
     }
     // An index that lacks the dead letter would also lack its copy.
     let is_indexed = !by_key(session, brokers, &Topic::new(&letter.topic), &letter.msg_id).await?.is_empty();
-    Ok(if is_indexed || recorded(session, brokers, letter).await?.is_some() {
+    Ok(if is_indexed || recorded(session, brokers, letter).await?.redelivered.is_some() {
         State::Dead
     } else {
         State::NotIndexed
     })
 }
 
-/// Returns whether the broker has recorded the redelivery of a dead letter, or `None` if it keeps no such record.
-async fn recorded(session: &Session, brokers: &BrokerData, letter: &Stored) -> Result<Option<bool>> {
+/// Returns the broker's record of the redelivery of a dead letter.
+async fn recorded(session: &Session, brokers: &BrokerData, letter: &Stored) -> Result<Redelivered> {
     let header =
         GetRedeliveredRequestHeader { topic: Topic::new(&letter.topic), offset: letter.queue_offset };
     match session.read_group(brokers, &request::get_redelivered(&header)).await {
-        Ok(recorded) => Ok(recorded.redelivered),
         // With access control, an older broker rejects a request that it does not know as forbidden.
         Err(error)
             if [ResponseCode::RequestCodeNotSupported, ResponseCode::NoPermission]
                 .iter()
                 .any(|code| is_refused(&error, *code)) =>
         {
-            Ok(None)
+            Ok(Redelivered { redelivered: None, keeps_order: false })
         }
-        Err(error) => Err(error),
+        recorded => recorded,
     }
 }
 
@@ -311,7 +336,7 @@ pub(crate) async fn has_copy(
             && origin == letter.property(key::ORIGIN_MESSAGE_ID).or(Some(&letter.offset_msg_id))
     };
     if by_key(session, brokers, &retry, &letter.msg_id).await?.iter().any(is_copy)
-        || recorded(session, brokers, letter).await? == Some(true)
+        || recorded(session, brokers, letter).await?.redelivered == Some(true)
     {
         return Ok(true);
     }

@@ -50,3 +50,4 @@ pub(crate) mod time;
 pub(crate) mod topic;
 pub(crate) mod topic_restore;
 pub(crate) mod transactions;
+pub(crate) mod window;

@@ -1,5 +1,8 @@
 //! Reads the offsets and messages of a queue without joining a consumer group.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use anyhow::{Result, bail};
 use quorate_base::model::{MessageQueue, Topic};
 use quorate_client::{Request, request, response};
@@ -148,20 +151,37 @@ impl Queue {
         end: i64,
         expression: &str,
     ) -> Result<Pulled> {
-        let count = BATCH.min(i32::try_from(end.saturating_sub(at)).unwrap_or(BATCH));
-        let header =
-            PullMessageRequestHeader::at(GROUP, &self.name.topic, self.name.queue_id, at, count, expression);
-        let request = request::pull_message(&header).physical();
         let (address, response::Pulled { code, header, records }) =
-            session.ask_group(&self.brokers, &request).await?;
-        let next = header.next_begin_offset;
-        // Callers loop until `end`.
-        if next <= at && matches!(code, ResponseCode::Success | ResponseCode::PullRetryImmediately) {
-            bail!("pull made no progress: {address} returned next offset {next} for offset {at}");
-        }
+            self.pull_records(session, at..end, expression, Duration::ZERO).await?;
         let mut messages = Stored::decode_all(&records)?;
         messages.retain(|message| i64::try_from(message.queue_offset).is_ok_and(|offset| offset < end));
-        Ok(Pulled { address, code, next, messages, bounds: (header.min_offset, header.max_offset) })
+        let (next, bounds) = (header.next_begin_offset, (header.min_offset, header.max_offset));
+        Ok(Pulled { address, code, next, messages, bounds })
+    }
+
+    /// Like [`Self::pull`], without decoding. The broker waits for a message for up to `hold`, and can return some beyond `offsets`.
+    pub(crate) async fn pull_records(
+        &self,
+        session: &Session,
+        Range { start: at, end }: Range<i64>,
+        expression: &str,
+        hold: Duration,
+    ) -> Result<(String, response::Pulled)> {
+        let count = BATCH.min(i32::try_from(end.saturating_sub(at)).unwrap_or(BATCH));
+        let mut header =
+            PullMessageRequestHeader::at(GROUP, &self.name.topic, self.name.queue_id, at, count, expression);
+        if !hold.is_zero() {
+            header.sys_flag |= PullMessageRequestHeader::SUSPEND;
+            header.suspend_timeout_millis = hold.as_millis().try_into()?;
+        }
+        let (address, pulled) =
+            session.ask_group(&self.brokers, &request::pull_message(&header).physical()).await?;
+        let next = pulled.header.next_begin_offset;
+        // Callers loop until `end`.
+        if next <= at && matches!(pulled.code, ResponseCode::Success | ResponseCode::PullRetryImmediately) {
+            bail!("pull made no progress: {address} returned next offset {next} for offset {at}");
+        }
+        Ok((address, pulled))
     }
 }
 

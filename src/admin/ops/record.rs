@@ -52,7 +52,7 @@ impl Stored {
         Ok(messages)
     }
 
-    fn of(record: &Record<'_>) -> Self {
+    pub(crate) fn of(record: &Record<'_>) -> Self {
         let properties: BTreeMap<String, String> =
             record.properties().iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let id = OffsetMessageId { host: record.store_host, offset: record.physical_offset }.to_string();

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use quorate_base::env::{Clock, Random};
-use quorate_base::message::{Properties, UniqueIds, key};
+use quorate_base::message::{BatchMessage, Properties, UniqueIds, encode_batch, key};
 use quorate_base::model::{MessageQueue, Topic, system_topic};
 use quorate_client::request;
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::TopicRouteData;
 use quorate_protocol::remoting::header::SendMessageHeaderV2;
+use quorate_protocol::remoting::header::idempotence::{SEND_ID, SEND_ID_BYTES_MAX};
 use serde_json::{Value, json};
 
 use super::queue::describe;
@@ -24,7 +25,7 @@ static UNIQUE_IDS: LazyLock<UniqueIds> = LazyLock::new(|| {
 });
 
 /// A message to send.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Outgoing {
     /// The producer group.
     pub(crate) group: String,
@@ -61,37 +62,75 @@ impl Outgoing {
 
     /// Sends the message once, to the broker at `address`.
     pub(crate) async fn send(&self, session: &Session, queue: &MessageQueue, address: &str) -> Result<Sent> {
-        let msg_id = self.properties.get(key::UNIQ_KEY).cloned().unwrap_or_else(|| UNIQUE_IDS.next());
-        let mut properties = Properties::new("");
-        properties.set(key::UNIQ_KEY, &msg_id);
-        self.properties.iter().for_each(|(name, value)| properties.set(name, value));
-        properties.set(key::WAIT, "true");
-        let clock = Clock::system();
+        Ok(Self::send_together(std::slice::from_ref(self), session, (queue, address), false).await?.remove(0))
+    }
+
+    /// Sends one message, or several as a batch. With `is_repeatable`, a broker that has stored them returns its first result.
+    pub(crate) async fn send_together(
+        messages: &[Self],
+        session: &Session,
+        (queue, address): (&MessageQueue, &str),
+        is_repeatable: bool,
+    ) -> Result<Vec<Sent>> {
+        let id_of = |message: &Self| {
+            message.properties.get(key::UNIQ_KEY).cloned().unwrap_or_else(|| UNIQUE_IDS.next())
+        };
+        let ids = Vec::from_iter(messages.iter().map(id_of));
+        let properties =
+            Vec::from_iter(messages.iter().zip(&ids).map(|(message, id)| message.properties_with(id)));
+        let (clock, first) = (Clock::system(), &messages[0]);
         let (born_timestamp, start) = (clock.now_ms(), clock.instant());
         let header = SendMessageHeaderV2 {
-            flag: self.flag,
-            ..SendMessageHeaderV2::new(&self.group, queue, properties.as_str(), born_timestamp)
+            flag: first.flag,
+            ..SendMessageHeaderV2::new(&first.group, queue, properties[0].as_str(), born_timestamp)
         };
-        let request = request::send_message(&header, self.body.clone()).physical();
-        let sent = session.ask(address, request).await?;
+        let mut request = if messages.len() == 1 {
+            request::send_message(&header, first.body.clone())
+        } else {
+            let batch = messages.iter().zip(&properties).map(|(Self { flag, body, .. }, properties)| {
+                BatchMessage { flag: *flag, body, properties: properties.as_str() }
+            });
+            request::send_batch_message(
+                &SendMessageHeaderV2 { batch: Some(true), ..header },
+                encode_batch(&Vec::from_iter(batch)),
+            )
+        };
+        if is_repeatable {
+            request = request.with_field(SEND_ID, &ids[0][ids[0].len().saturating_sub(SEND_ID_BYTES_MAX)..]);
+        }
+        let sent = session.ask(address, request.physical()).await?;
         let status = match sent.code {
             ResponseCode::FlushDiskTimeout => "FLUSH_DISK_TIMEOUT",
             ResponseCode::FlushSlaveTimeout => "FLUSH_SLAVE_TIMEOUT",
             ResponseCode::SlaveNotAvailable => "SLAVE_NOT_AVAILABLE",
             _ => "SEND_OK",
         };
-        let stored = sent.header;
-        Ok(Sent {
+        let (stored, latency) = (sent.header, clock.elapsed(start));
+        // A topic with Apache RocketMQ's batch queues has one ID for a batch.
+        let offset_ids = stored.msg_id.split(',').cycle();
+        let results = ids.into_iter().zip(offset_ids).zip(stored.queue_offset..);
+        Ok(Vec::from_iter(results.map(|((msg_id, offset_msg_id), queue_offset)| Sent {
             status,
             msg_id,
-            offset_msg_id: stored.msg_id,
+            offset_msg_id: offset_msg_id.to_owned(),
             queue: MessageQueue { queue_id: stored.queue_id, ..queue.clone() },
-            queue_offset: stored.queue_offset,
+            queue_offset,
             address: address.to_owned(),
-            region: sent.region.unwrap_or_else(|| "DefaultRegion".to_owned()),
+            region: sent.region.as_deref().unwrap_or("DefaultRegion").to_owned(),
             born_timestamp,
-            latency: clock.elapsed(start),
-        })
+            latency,
+        })))
+    }
+
+    fn properties_with(&self, id: &str) -> Properties<'static> {
+        let mut properties = Properties::new("");
+        properties.set(key::UNIQ_KEY, id);
+        self.properties
+            .iter()
+            .filter(|(name, _)| *name != key::UNIQ_KEY)
+            .for_each(|(name, value)| properties.set(name, value));
+        properties.set(key::WAIT, "true");
+        properties
     }
 }
 

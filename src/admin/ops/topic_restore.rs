@@ -1,10 +1,10 @@
 //! Appends archived messages to a topic of a running broker group, unless it has them.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_base::model::{Topic, TopicConfig};
 use quorate_client::response::WithBody;
 use quorate_client::{Rejection, Request, request};
@@ -23,6 +23,9 @@ use crate::client::{LEADER_PAUSE, Session, accept, is_refused};
 
 /// A larger message is sent alone.
 const BATCH_BYTES: usize = 256 << 10;
+/// The queues are sent concurrently when they have this much together.
+const ROUND_BYTES: usize = 8 << 20;
+const QUEUES_IN_FLIGHT: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request is repeated while the group is unavailable.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -39,9 +42,7 @@ pub(crate) struct Destination<'a> {
     /// The topic to create, if it does not exist.
     pub(crate) missing: Option<TopicConfig>,
     queues: BTreeMap<u32, Queue>,
-    retries: Cell<u64>,
-    pub(crate) copied: u64,
-    pub(crate) present: u64,
+    pending_bytes: usize,
 }
 
 #[derive(Default)]
@@ -50,8 +51,11 @@ struct Queue {
     offset: u64,
     /// How often it has each message, less those that an archived message has matched. A producer can send equal messages.
     unmatched: HashMap<Digest, u32>,
-    batch: Vec<ArchivedMessage>,
-    batch_bytes: usize,
+    /// Set once `unmatched` has all that the queue had.
+    is_read: bool,
+    pending: Vec<ArchivedMessage>,
+    copied: u64,
+    present: u64,
 }
 
 impl<'a> Destination<'a> {
@@ -71,9 +75,7 @@ impl<'a> Destination<'a> {
             is_dry_run,
             missing: None,
             queues: BTreeMap::new(),
-            retries: Cell::new(0),
-            copied: 0,
-            present: 0,
+            pending_bytes: 0,
         };
         match to.ask(&to.request(0, 0, Vec::new()).ignoring_value()).await {
             Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => {
@@ -114,48 +116,68 @@ impl<'a> Destination<'a> {
 
     /// Takes the next message of its queue.
     pub(crate) async fn add(&mut self, message: ArchivedMessage) -> Result<()> {
-        let (id, bytes) = (message.queue_id, message.record.len());
+        self.pending_bytes += message.record.len();
+        self.queues.entry(message.queue_id).or_default().pending.push(message);
+        if self.pending_bytes >= ROUND_BYTES { self.flush().await } else { Ok(()) }
+    }
+
+    /// Returns how many messages were copied, and how many the topic already had.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        self.queues
+            .values()
+            .fold((0, 0), |(copied, present), queue| (copied + queue.copied, present + queue.present))
+    }
+
+    pub(crate) async fn flush(&mut self) -> Result<()> {
+        let mut queues = std::mem::take(&mut self.queues);
+        let flushed = stream::iter(&mut queues).map(Ok);
+        let flushed = flushed
+            .try_for_each_concurrent(QUEUES_IN_FLIGHT, |(id, queue)| self.flush_queue(*id, queue))
+            .await;
+        (self.queues, self.pending_bytes) = (queues, 0);
+        flushed
+    }
+
+    async fn flush_queue(&self, id: u32, queue: &mut Queue) -> Result<()> {
         // The first, empty batch reads what the queue has.
-        if self.queues.get(&id).is_none_or(|queue| queue.batch_bytes + bytes > BATCH_BYTES) {
-            self.flush(id).await?;
+        if !std::mem::replace(&mut queue.is_read, true) {
+            self.append(id, queue, Vec::new()).await?;
         }
-        let queue = self.queues.entry(id).or_default();
-        queue.batch_bytes += bytes;
-        queue.batch.push(message);
+        let mut pending = std::mem::take(&mut queue.pending).into_iter().peekable();
+        while let Some(first) = pending.next() {
+            let mut bytes = first.record.len();
+            let mut fits = |message: &ArchivedMessage| {
+                bytes += message.record.len();
+                bytes <= BATCH_BYTES
+            };
+            let others = std::iter::from_fn(|| pending.next_if(&mut fits));
+            let batch = std::iter::once(first).chain(others).collect();
+            self.append(id, queue, batch).await?;
+        }
         Ok(())
     }
 
-    pub(crate) async fn finish(&mut self) -> Result<()> {
-        for id in Vec::from_iter(self.queues.keys().copied()) {
-            self.flush(id).await?;
-        }
-        Ok(())
-    }
-
-    async fn flush(&mut self, id: u32) -> Result<()> {
-        let mut queue = self.queues.remove(&id).unwrap_or_default();
-        let mut is_complete = self.is_dry_run && self.missing.is_some();
-        let retries = self.retries.get();
+    async fn append(&self, id: u32, queue: &mut Queue, mut batch: Vec<ArchivedMessage>) -> Result<()> {
+        let (mut is_complete, mut was_repeated) = (self.is_dry_run && self.missing.is_some(), false);
         while !is_complete {
-            let before = queue.batch.len();
-            queue.batch.retain(|message| {
+            let before = batch.len();
+            batch.retain(|message| {
                 let count = queue.unmatched.get_mut(&message.digest).filter(|count| **count > 0);
                 count.map(|count| *count -= 1).is_none()
             });
             // An attempt whose response was lost may have stored them.
-            let count = if self.retries.get() > retries { &mut self.copied } else { &mut self.present };
-            *count += (before - queue.batch.len()) as u64;
-            let sent = queue.batch.iter().filter(|_| !self.is_dry_run);
+            let count = if was_repeated { &mut queue.copied } else { &mut queue.present };
+            *count += (before - batch.len()) as u64;
+            let sent = batch.iter().filter(|_| !self.is_dry_run);
             let body = Vec::from_iter(sent.map(|message| message.record.as_slice())).concat();
-            let response = self.ask(&self.request(id, queue.offset, body)).await?;
+            let response = self.ask_noting(&self.request(id, queue.offset, body), &mut was_repeated).await?;
             RestoreMessagesResponseHeader { next_offset: queue.offset, complete: is_complete } =
                 response.header;
             for digest in response.body.as_chunks().0 {
                 *queue.unmatched.entry(*digest).or_default() += 1;
             }
         }
-        self.copied += queue.batch.len() as u64;
-        self.queues.insert(id, Queue { batch: Vec::new(), batch_bytes: 0, ..queue });
+        queue.copied += batch.len() as u64;
         Ok(())
     }
 
@@ -171,13 +193,17 @@ impl<'a> Destination<'a> {
 
     /// Sends a repeatable request to any replica, which forwards it to the leader.
     async fn ask<R>(&self, request: &Request<R>) -> Result<R> {
+        self.ask_noting(request, &mut false).await
+    }
+
+    async fn ask_noting<R>(&self, request: &Request<R>, was_repeated: &mut bool) -> Result<R> {
         let deadline = Instant::now() + RETRY_TIME;
         let is_transient = |refused: &Rejection| TRANSIENT.into_iter().any(|code| refused.is(code));
         loop {
             let response = self.session.call_group(&self.brokers, request, REQUEST_TIMEOUT).await;
             match response.and_then(|response| accept(&response)) {
                 Err(error) if error.downcast_ref().is_none_or(is_transient) && Instant::now() < deadline => {
-                    self.retries.set(self.retries.get() + 1);
+                    *was_repeated = true;
                     tokio::time::sleep(LEADER_PAUSE).await;
                 }
                 result => return result,

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quorate_base::env::{Disk, Escaped};
+use quorate_base::env::{Disk, Escaped, is_control};
 use serde::Serialize;
 
 use crate::client::Problems;
@@ -92,6 +92,14 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
+    /// Passes on what `print` writes in one piece, instead of a system call for each line.
+    pub(crate) fn in_one_write(&mut self, print: impl FnOnce(&mut Output<'_>) -> Result<()>) -> Result<()> {
+        let mut bytes = Vec::new();
+        let printed = print(&mut Output::new(self.format, &mut bytes).on_terminal(self.is_terminal));
+        self.out.write_all(&bytes)?;
+        printed
+    }
+
     fn write(&mut self, line: &str) -> io::Result<()> {
         if !self.is_terminal {
             return writeln!(self.out, "{line}");
@@ -131,6 +139,9 @@ pub(crate) fn complain(text: &str) {
 
 /// Escapes control characters except tabs, which some tables use as separators.
 pub(crate) fn escape(line: &str) -> String {
+    if !line.contains(is_control) {
+        return line.to_owned();
+    }
     line.split('\t').map(|cell| Escaped(cell).to_string()).collect::<Vec<_>>().join("\t")
 }
 

@@ -17,13 +17,18 @@ struct Escaping<W>(W);
 
 impl<W: Write> Write for Escaping<W> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        text.chars().try_for_each(|character| match character {
-            '\n' => self.0.write_str("\\n"),
-            '\r' => self.0.write_str("\\r"),
-            '\t' => self.0.write_str("\\t"),
-            _ if is_control(character) => write!(self.0, "\\u{:04x}", u32::from(character)),
-            _ => self.0.write_char(character),
-        })
+        let mut rest = text;
+        while let Some((at, character)) = rest.char_indices().find(|(_, character)| is_control(*character)) {
+            self.0.write_str(&rest[..at])?;
+            match character {
+                '\n' => self.0.write_str("\\n")?,
+                '\r' => self.0.write_str("\\r")?,
+                '\t' => self.0.write_str("\\t")?,
+                _ => write!(self.0, "\\u{:04x}", u32::from(character))?,
+            }
+            rest = &rest[at + character.len_utf8()..];
+        }
+        self.0.write_str(rest)
     }
 }
 

@@ -267,7 +267,8 @@ fn watch() {
 
 impl Watched {
     fn replace_thread(&self, turn: u64) {
-        let (runner, runtime, watcher) = (Arc::clone(&self.runner), self.runtime.clone(), std::thread::current());
+        let (runner, runtime, watcher) =
+            (Arc::clone(&self.runner), self.runtime.clone(), std::thread::current());
         let take_over = move || {
             if let Some(runtime) = runtime.upgrade()
                 && runner.end(turn)
@@ -413,10 +414,10 @@ mod tests {
         assert_eq!(running.await.unwrap(), Ok(Ok(())));
     }
 
-
     #[tokio::test]
     async fn a_blocked_job_delays_only_the_later_jobs_of_its_own_loop() {
-        let [(blocked_loop, _first), (other, _second)] = [(); 2].map(|()| EventLoop::start("blocking", 2).unwrap());
+        let [(blocked_loop, _first), (other, _second)] =
+            [(); 2].map(|()| EventLoop::start("blocking", 2).unwrap());
         let ((unblock, blocked), (start, started)) = (mpsc::channel(), oneshot::channel());
         let order = Arc::new(Mutex::new(Vec::new()));
         let note = |name| {
@@ -438,8 +439,11 @@ mod tests {
 
     #[tokio::test]
     async fn loops_share_a_thread_up_to_its_capacity_and_stop_alone() {
-        let [(first, owner), (second, _second), (third, _third)] = [(); 3].map(|()| EventLoop::start("sharing", 2).unwrap());
-        let thread = async |event_loop: &EventLoop| event_loop.spawn(async { std::thread::current().id() }).await.unwrap();
+        let [(first, owner), (second, _second), (third, _third)] =
+            [(); 3].map(|()| EventLoop::start("sharing", 2).unwrap());
+        let thread = async |event_loop: &EventLoop| {
+            event_loop.spawn(async { std::thread::current().id() }).await.unwrap()
+        };
         assert_eq!(thread(&first).await, thread(&second).await);
         assert_ne!(thread(&first).await, thread(&third).await);
         let waiting = first.spawn(std::future::pending::<()>());

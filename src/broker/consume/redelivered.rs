@@ -98,5 +98,8 @@ pub(crate) fn get(
     GetRedeliveredRequestHeader { topic, offset }: &GetRedeliveredRequestHeader,
 ) -> Redelivered {
     let is_marked = is_marked(context, topic, *offset);
-    Redelivered { redelivered: (is_marked || is_recorded(context, topic)).then_some(is_marked) }
+    Redelivered {
+        redelivered: (is_marked || is_recorded(context, topic)).then_some(is_marked),
+        keeps_order: true,
+    }
 }

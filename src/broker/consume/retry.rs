@@ -67,6 +67,11 @@ async fn store(
     admit: impl FnOnce(usize) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let Deferred { context, stats, .. } = &**deferred;
+    let mut turn = None;
+    if is_redelivery(&header) && attempt.is_some() {
+        // A task that has used up its budget would not take its place in the line.
+        turn = Some(tokio::task::unconstrained(deferred.redelivering.lock()).await);
+    }
     // Recreates a group that was deleted while its consumers run.
     let group = context.group(&header.group).await?;
     if context.config().broker_permission & Perm::WRITE.0.unsigned_abs() == 0 {
@@ -160,7 +165,9 @@ async fn store(
     }
     stats.sent_back(&header.group, &counted);
     let (stored_in, put) = Put::of_broker(&draft, MessageType::Delay);
-    idempotence.append(claim.as_ref(), draft, None).await?.committed().await?;
+    let pending = idempotence.append(claim.as_ref(), draft, None).await?;
+    drop(turn);
+    pending.committed().await?;
     stats.put(&stored_in, put);
     if is_redelivery {
         redelivered::record(context, &record).await?;

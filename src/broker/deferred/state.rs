@@ -15,6 +15,8 @@ pub(crate) struct Deferred {
     pub(super) timers: Timers,
     pub(crate) retries: WaitingRetries,
     pub(crate) pending: Pending,
+    /// A dead letter holds it until its copy has a place in the log. The lock is fair, so the copies keep the order of the requests.
+    pub(crate) redelivering: tokio::sync::Mutex<()>,
 }
 
 impl Deferred {
@@ -25,6 +27,7 @@ impl Deferred {
             timers: Timers::default(),
             retries: WaitingRetries::default(),
             pending: Pending::default(),
+            redelivering: tokio::sync::Mutex::default(),
         }
     }
 }

@@ -79,6 +79,21 @@ pub(super) async fn run(admin: &Admin) {
     assert_eq!(peer.queue("Poison", 0).await.len(), COUNT, "other groups receive nothing");
     assert_eq!(redeliver("--all").await, [0, 40]);
 
+    let order = Vec::from_iter((0..COUNT).map(|number| &sent[number * 7 % COUNT]));
+    for message in &order {
+        fail("Ordered", message).await;
+    }
+    admin.route("%DLQ%Ordered").await;
+    admin.prints("redeliverDeadLetters -g Ordered --all").await;
+    let ids = |messages: Vec<&Received>| {
+        Vec::from_iter(messages.iter().map(|it| it.property("UNIQ_KEY").unwrap().to_owned()))
+    };
+    assert_eq!(
+        ids(peer.queue("%RETRY%Ordered", 0).await.iter().collect()),
+        ids(order),
+        "pipelined copies keep their order"
+    );
+
     // A message that fails again is a new dead letter.
     fail("Failing", &copies[0]).await;
     assert_eq!(redeliver(&format!("-i {first}")).await, [1, 1]);

@@ -177,12 +177,11 @@ impl RestoreTopic {
                 }
                 progress(read);
             }
-            destination.finish().await
+            destination.flush().await
         };
         copying.await.context("the copy is incomplete (repeating the command continues it)")?;
         drop(progress);
-        let (copied, present, is_new) =
-            (destination.copied, destination.present, destination.missing.is_some());
+        let ((copied, present), is_new) = (destination.counts(), destination.missing.is_some());
         let verb = if self.dry_run { "would copy" } else { "copied" };
         out.line(match is_new {
             true => format!("{group}: {verb} {copied} messages to the new topic {to}."),

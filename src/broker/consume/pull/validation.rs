@@ -27,7 +27,7 @@ use crate::lite::binding;
 use crate::throttle::read::{Meter, Reader};
 
 /// `sysFlag`: the broker may hold the request. Source of the flags: RocketMQ `PullSysFlag`.
-pub(super) const FLAG_SUSPEND: i32 = 0x2;
+pub(super) const FLAG_SUSPEND: i32 = PullMessageRequestHeader::SUSPEND;
 /// `sysFlag`: the header's subscription takes precedence over that of the last heartbeat.
 const FLAG_SUBSCRIPTION: i32 = 0x4;
 /// `sysFlag`: filter by a class, which is unsupported since RocketMQ 4.3.

@@ -43,6 +43,9 @@ pub struct TopicStartTable {
 pub struct Redelivered {
     /// Absent if the broker keeps no record of redeliveries, because it has no tier.
     pub redelivered: Option<bool>,
+    /// The broker stores the redeliveries of a connection in the order of their requests.
+    #[serde(default, rename = "keepsOrder")]
+    pub keeps_order: bool,
 }
 
 /// The tier as one replica sees it.

@@ -46,6 +46,8 @@ impl PullMessageRequestHeader {
     pub const COMMITS_OFFSET: i32 = 1;
     /// Bit of `sys_flag`: the subscription is in the header.
     pub const HAS_SUBSCRIPTION: i32 = 4;
+    /// The bit of `sys_flag` that lets the broker hold the request.
+    pub const SUSPEND: i32 = 2;
 
     /// Asks for up to `max_msg_nums` messages from `offset` on that have the tags, at once and without a commit.
     pub fn at(group: &str, topic: &Topic, queue_id: i32, offset: i64, max_msg_nums: i32, tags: &str) -> Self {

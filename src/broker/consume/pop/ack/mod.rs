@@ -68,13 +68,16 @@ impl Pop {
             invisible_time: handle.invisible_time,
             revive_qid: handle.revive_qid,
         };
-        let ordered = (handle.revive_qid == ORDER_REVIVE_QID).then(|| (Arc::clone(self), acked.identity.clone()));
+        let ordered =
+            (handle.revive_qid == ORDER_REVIVE_QID).then(|| (Arc::clone(self), acked.identity.clone()));
         let locked = async move {
             let (pop, identity) = ordered?;
             Some(Box::new(pop.lock_in_order(&identity).await))
         };
         let pop = Arc::clone(self);
-        let apply = move |acked, locked| async move { pop.acknowledge_locked(&acked, Mode::Apply(if_stale), locked).await };
+        let apply = move |acked, locked| async move {
+            pop.acknowledge_locked(&acked, Mode::Apply(if_stale), locked).await
+        };
         Ok(self.joint_acks.add(acked, if_stale, (locked, apply)))
     }
 
@@ -162,7 +165,12 @@ impl Pop {
     }
 
     /// `locked` is the result of [`Self::lock_in_order`], if the caller has already waited for an ordered queue.
-    async fn acknowledge_locked(&self, acked: &Acknowledged, mode: Mode, locked: Option<Box<Result<InOrder, Error>>>) -> Result<(), Error> {
+    async fn acknowledge_locked(
+        &self,
+        acked: &Acknowledged,
+        mode: Mode,
+        locked: Option<Box<Result<InOrder, Error>>>,
+    ) -> Result<(), Error> {
         let Acknowledged { identity, offsets, invisible_time, revive_qid } = acked;
         if let Some(excess) = offsets.get(MESSAGES_MAX) {
             return Err(stale(identity, *excess));
@@ -283,7 +291,12 @@ impl Pop {
     }
 
     /// Acknowledges messages of an ordered delivery in one commit.
-    async fn acknowledge_in_order(&self, acked: &Acknowledged, mode: Mode, (locked, permit, mut held): InOrder) -> Result<(), Error> {
+    async fn acknowledge_in_order(
+        &self,
+        acked: &Acknowledged,
+        mode: Mode,
+        (locked, permit, mut held): InOrder,
+    ) -> Result<(), Error> {
         let Acknowledged { identity, offsets, .. } = acked;
         let mut next = None;
         for offset in offsets {

@@ -86,7 +86,10 @@ impl Simulation {
                     node.replication.watch_readers(Box::new(|| true));
                 }
                 let with = self.longest_commit_lag(leader).await;
-                assert!(with + Duration::from_millis(8) < without, "{with:?} with readers, {without:?} without");
+                assert!(
+                    with + Duration::from_millis(8) < without,
+                    "{with:?} with readers, {without:?} without"
+                );
             }
             other => panic!("unknown script {other}"),
         }
