@@ -16,8 +16,6 @@ const SEARCHES = {
   死信: "/docs/develop/retries.zh-CN.html",
   故障切换: "/docs/develop/failover.zh-CN.html",
 };
-/** This page only points to another one. */
-const UNLISTED = ["docs/reference/process-failover.html"];
 
 const server = await serve(0);
 const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
@@ -86,10 +84,7 @@ test("the sidebar lists every page of the manual", async (context) => {
     .evaluateAll((all: HTMLAnchorElement[]) => all.map((link) => link.href));
   const listed = new Set(links.map((link) => fileOf(new URL(link))));
   const missing = pages.filter((file) => file.startsWith("docs/") && !listed.has(join(SITE, file)));
-  assert.deepEqual(
-    missing.filter((file) => !UNLISTED.includes(file)),
-    [],
-  );
+  assert.deepEqual(missing, []);
 });
 
 for (const [query, expected] of Object.entries(SEARCHES)) {
