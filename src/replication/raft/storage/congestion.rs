@@ -13,6 +13,8 @@ use quorate_base::env::lock;
 const CONGESTED: Duration = Duration::from_millis(2);
 /// The most that one commit counts for. It bounds the wait, and keeps a single stall from causing one.
 const QUEUEING_MAX: Duration = Duration::from_millis(10);
+/// With fewer pending sends, a wait saves little. It would also sustain itself, because the sends that it collects count as pending.
+const CONCURRENCY_MIN: usize = 16;
 /// The weights of a new sample, as divisors.
 const AVERAGE_SAMPLES: u32 = 8;
 const MINIMUM_SAMPLES: u32 = 1024;
@@ -33,7 +35,7 @@ struct State {
 /// A wait for more sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Gather {
-    /// The wait ends when this many are queued, so a lone sender never waits.
+    /// The wait ends when this many are queued.
     pub(crate) items: usize,
     pub(crate) limit: Duration,
 }
@@ -59,10 +61,11 @@ impl Congestion {
         lock(&self.0).minimum.unwrap_or_default()
     }
 
-    /// Returns `None` if the group is not congested.
+    /// Returns `None` if the group is not congested, or has few sends.
     pub(crate) fn gather(&self) -> Option<Gather> {
         let state = lock(&self.0);
-        (state.queueing >= CONGESTED).then_some(Gather { items: state.concurrency, limit: state.queueing })
+        (state.queueing >= CONGESTED && state.concurrency >= CONCURRENCY_MIN)
+            .then_some(Gather { items: state.concurrency, limit: state.queueing })
     }
 }
 
@@ -71,6 +74,7 @@ mod tests {
     use super::*;
 
     fn commit(congestion: &Congestion, entries: usize, latency_ms: u64) {
+        congestion.proposed(CONCURRENCY_MIN);
         (0..entries).for_each(|_| congestion.committed(Duration::from_millis(latency_ms)));
     }
 
@@ -111,7 +115,7 @@ mod tests {
         congestion.proposed(64);
         congestion.proposed(1);
         assert_eq!(congestion.gather().unwrap().items, 56);
-        (0..30).for_each(|_| congestion.proposed(1));
-        assert_eq!(congestion.gather().unwrap().items, 1);
+        (0..30).for_each(|_| congestion.proposed(3));
+        assert_eq!(congestion.gather(), None, "a modest rate never waits");
     }
 }
