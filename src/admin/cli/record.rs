@@ -1,6 +1,7 @@
 //! How commands print a stored message.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use anyhow::Result;
 use quorate_base::env::Disk;
@@ -67,7 +68,10 @@ impl Stored {
     /// Writes a message as Java's `MessageExt.toString`.
     pub(super) fn describe(&self, broker: &str) -> String {
         // Java's bytes are signed.
-        let bytes: Vec<_> = self.bytes.iter().map(|byte| byte.cast_signed().to_string()).collect();
+        static NUMBERS: LazyLock<[String; 256]> =
+            LazyLock::new(|| std::array::from_fn(|byte| format!(", {}", byte as i8)));
+        let numbers = &*NUMBERS;
+        let bytes = String::from_iter(self.bytes.iter().map(|byte| numbers[usize::from(*byte)].as_str()));
         format!(
             "MessageExt [brokerName={broker}, queueId={}, storeSize={}, queueOffset={}, sysFlag={}, \
              bornTimestamp={}, bornHost=/{}, storeTimestamp={}, storeHost=/{}, msgId={}, commitLogOffset={}, \
@@ -89,7 +93,7 @@ impl Stored {
             self.topic,
             self.flag,
             java_map(&self.properties),
-            bytes.join(", ")
+            bytes.trim_start_matches([',', ' '])
         )
     }
 }

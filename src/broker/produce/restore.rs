@@ -27,11 +27,13 @@ const READ_LIMITS: ReadLimits = ReadLimits::same(800, 1 << 20);
 /// One request stops reading the queue at either limit.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
 const DIGESTS_MAX: usize = 65_536;
+/// The batches of this many queues can share a commit.
+const LANES: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct Restores {
-    /// Whether the last batch may still be in flight. It is held from the scan to the commit.
-    is_unconfirmed: Mutex<bool>,
+    /// By queue ID: whether the last batch may still be in flight. It is held from the scan to the commit.
+    is_unconfirmed: [Mutex<bool>; LANES],
 }
 
 impl Restores {
@@ -46,7 +48,7 @@ impl Restores {
         let permit = context.replication.permit()?;
         context.check_accepts().await?;
         let (drafts, batch) = encode(&context, &header, &batch)?;
-        let mut is_unconfirmed = self.is_unconfirmed.lock().await;
+        let mut is_unconfirmed = self.is_unconfirmed[header.queue_id as usize % LANES].lock().await;
         if *is_unconfirmed {
             // This change has no effect, and is applied after that batch.
             context.change(MetadataCommand::PutSettings(BTreeMap::new())).await?;
