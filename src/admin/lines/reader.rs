@@ -122,19 +122,9 @@ impl<'a> Reader<'a> {
                 .cursors
                 .values_mut()
                 .filter(|cursor| cursor.pulled.len() < LOW_WATER && cursor.next < cursor.end);
-            let pull = async |cursor: &mut Cursor| {
-                let (address, pulled) =
-                    cursor.queue.pull_records(session, cursor.next..cursor.end, tags, Duration::ZERO).await?;
-                ensure!(
-                    pulled.header.next_begin_offset != cursor.next,
-                    "{address} does not have offset {} yet",
-                    cursor.next
-                );
-                cursor.accept(&pulled, tags)
-            };
             stream::iter(low)
                 .map(Ok)
-                .try_for_each_concurrent(REQUESTS_IN_FLIGHT, |cursor| pull(cursor))
+                .try_for_each_concurrent(REQUESTS_IN_FLIGHT, |cursor| cursor.pull(session, tags))
                 .await?;
         }
         Ok(self.cursors.values().any(|cursor| !cursor.pulled.is_empty()))
@@ -203,6 +193,17 @@ impl Cursor {
     /// Returns whether its next message has to be pulled first.
     fn is_drained(&self) -> bool {
         self.pulled.is_empty() && self.next < self.end
+    }
+
+    async fn pull(&mut self, session: &Session, tags: &str) -> Result<()> {
+        let (address, pulled) =
+            self.queue.pull_records(session, self.next..self.end, tags, Duration::ZERO).await?;
+        ensure!(
+            pulled.header.next_begin_offset != self.next,
+            "{address} does not have offset {} yet",
+            self.next
+        );
+        self.accept(&pulled, tags)
     }
 
     fn accept(&mut self, pulled: &Pulled, tags: &str) -> Result<()> {
